@@ -136,7 +136,7 @@ faststream: setup ## Install the FastStream broker, and check its types and run 
 
 NODE_TOOLS := .cache/console
 NODE_BIN := $(NODE_TOOLS)/node_modules/.bin
-BIOME := $(NODE_BIN)/biome check --error-on-warnings --config-path tools/console src/quorumlog/http/console/static
+BIOME := $(NODE_BIN)/biome check --error-on-warnings --config-path tools/console src/quorumlog/server/http/console/static
 
 $(NODE_TOOLS)/package.json: tools/console/package.json
 	@mkdir -p $(NODE_TOOLS) && cp $< $@

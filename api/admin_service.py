@@ -19,10 +19,9 @@ from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
-from quorumlog.admin.metadata_commands import catch_up
-from quorumlog.admin.topics import TopicAdmin
+from quorumlog._base.ports import Member
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.api.convert import (
     node_message,
     plan_message,
@@ -31,36 +30,37 @@ from quorumlog.api.convert import (
     settings_of,
     topic_message,
 )
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import Unavailable
-from quorumlog.metadata.growth import count_active
-from quorumlog.metadata.model import NodeInfo, Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.values import ClusterView
-from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import gather
-from quorumlog.status.gossip_view import (
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.admin.metadata_commands import catch_up
+from quorumlog.server.admin.topics import TopicAdmin
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.metadata.growth import count_active
+from quorumlog.server.metadata.model import NodeInfo, Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.values import ClusterView
+from quorumlog.server.status.gossip_view import (
     EXPOSED_TAG,
     PUBLIC_TAG,
     RUNNING,
     claims_of,
     http_address_of,
 )
-from quorumlog.status.reports.usage import KEPT_INTERVALS, Usage
+from quorumlog.server.status.reports.usage import KEPT_INTERVALS, Usage
 from quorumlog.types import PAGE_BYTES, NodeId
 
 if TYPE_CHECKING:
-    from quorumlog.admin.cluster import ClusterAdmin
     from quorumlog.api.admin.open_transactions import OpenTransactions
-    from quorumlog.status.reports.replacements import Replacement
-    from quorumlog.transactions.node import NodeTransactions
+    from quorumlog.server.admin.cluster import ClusterAdmin
+    from quorumlog.server.status.reports.replacements import Replacement
+    from quorumlog.server.transactions.node import NodeTransactions
 
 
 AskProblems = Callable[
@@ -99,7 +99,7 @@ class AdminService:
     @cached_property
     def _cluster(self) -> "ClusterAdmin":
         """Imported at the first use, because the node of a ``file:`` address rarely needs it."""
-        from quorumlog.admin.cluster import ClusterAdmin
+        from quorumlog.server.admin.cluster import ClusterAdmin
 
         return ClusterAdmin(self._broker)
 
@@ -191,7 +191,7 @@ class AdminService:
         """The topic as this node knows it, for an operator."""
         message = topic_message(self._broker, topic)
         if any(len(partition.target) == 2 for partition in topic.partitions):
-            from quorumlog.status.redundancy import two_replicas_warning
+            from quorumlog.server.status.redundancy import two_replicas_warning
 
             warning = two_replicas_warning(topic, count_active(self._broker.metadata.nodes()))
             if warning is not None:
@@ -265,7 +265,7 @@ class AdminService:
     async def Scavenge(
         self, request: quorumlog_pb2.ScavengeRequest, caller: Caller
     ) -> quorumlog_pb2.ScavengeResponse:
-        from quorumlog.admin import scavenging
+        from quorumlog.server.admin import scavenging
 
         topic_id = TopicId(request.topic_id)
         begun = await scavenging.begin(self._broker, request.topic, request.partition, topic_id)
@@ -274,7 +274,7 @@ class AdminService:
     async def GetScavengeProgress(
         self, request: quorumlog_pb2.GetScavengeProgressRequest, caller: Caller
     ) -> quorumlog_pb2.GetScavengeProgressResponse:
-        from quorumlog.admin import scavenging
+        from quorumlog.server.admin import scavenging
 
         topic_id = TopicId(request.topic_id)
         progress = await scavenging.progress(
@@ -338,7 +338,7 @@ class AdminService:
             restored=_restore_message(metadata.restored),
         )
         if metadata.nodes():
-            from quorumlog.metadata.level_raise import available_level
+            from quorumlog.server.metadata.level_raise import available_level
 
             status.feature_level = level_text(metadata.level)
             status.available_feature_level = level_text(available_level(metadata))

@@ -20,21 +20,21 @@ To restore one topic into a running cluster, the client calls:
 
 from typing import Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.admin.metadata_commands import apply_command
-from quorumlog.admin.restored_topics import activate_topic, stage_topic
 from quorumlog.api.serving import holds
-from quorumlog.broker.backups.object_reading import UNREADABLE
-from quorumlog.broker.broker import Broker
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
 from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.commands import BARRIER
-from quorumlog.metadata.description import describe
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.admin.metadata_commands import apply_command
+from quorumlog.server.admin.restored_topics import activate_topic, stage_topic
+from quorumlog.server.broker.backups.object_reading import UNREADABLE
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.commands import BARRIER
+from quorumlog.server.metadata.description import describe
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 BACKUPS: Final = pb.DESCRIPTOR.services_by_name["Backups"]

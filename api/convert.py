@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -27,8 +25,15 @@ from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.appends import MAX_JOINED_BYTES
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import NO_END, QueryCondition, QueryPage, QueryRead
-from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
-from quorumlog.partition.values import (
+from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.leader_epochs import MayBeForgotten
+from quorumlog.protocol.topic_config import kafka_edits_between
+from quorumlog.protocol.topic_id import topic_id_of
+from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.metadata.model import ClusterSettings, NodeInfo, Topic
+from quorumlog.server.partition.values import (
     At,
     Earliest,
     KeyedAck,
@@ -37,11 +42,6 @@ from quorumlog.partition.values import (
     Since,
     Start,
 )
-from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.protocol.leader_epochs import MayBeForgotten
-from quorumlog.protocol.topic_config import kafka_edits_between
-from quorumlog.protocol.topic_id import topic_id_of
-from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 from quorumlog.types import (
     ABSENT,
     MAX_VERSION,
@@ -53,9 +53,9 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.control.placement.balance import Plan
     from quorumlog.log.key_index.query_check import QueryCheck
-    from quorumlog.status.reports.replacements import Replacement
+    from quorumlog.server.control.placement.balance import Plan
+    from quorumlog.server.status.reports.replacements import Replacement
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from grpc_health.v1 import health_pb2
 
-from quorumlog.access.callers import Caller
 from quorumlog.errors import NodeTooOld, NotFound
+from quorumlog.server.access.callers import Caller
 
 HEALTH: Final = health_pb2.DESCRIPTOR.services_by_name["Health"]
 

@@ -27,11 +27,10 @@ from contextlib import aclosing, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from quorumlog.access.call_rules import rule_of
-from quorumlog.access.callers import Caller
-from quorumlog.access.checked_call import CheckedCall
-from quorumlog.access.gate import Gate
-from quorumlog.access.quotas.rates import Rates
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._base.runtime.scheduler import Work, defer
+from quorumlog._base.runtime.tasks import as_future, gather
+from quorumlog._base.runtime.turn_cache import TurnCache
 from quorumlog.api.convert import (
     checkpoint_move_of,
     conditions_of,
@@ -52,9 +51,6 @@ from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import MAX_POSITIONS, Limits
-from quorumlog.broker.response_memory import LATE_S
 from quorumlog.errors import (
     ConditionFailed,
     HistoryLost,
@@ -70,17 +66,21 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.partition.keyed_records import KeyedPartition
-from quorumlog.partition.values import At, GroupedOutcome, KeyedAck
-from quorumlog.partition.values import Fetch as Fetched
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.runtime.tasks import as_future, gather
-from quorumlog.runtime.turn_cache import TurnCache
+from quorumlog.server.access.call_rules import rule_of
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.checked_call import CheckedCall
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.quotas.rates import Rates
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.limits import MAX_POSITIONS, Limits
+from quorumlog.server.broker.response_memory import LATE_S
+from quorumlog.server.partition.keyed_records import KeyedPartition
+from quorumlog.server.partition.values import At, GroupedOutcome, KeyedAck
+from quorumlog.server.partition.values import Fetch as Fetched
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
     MAX_GROUPED_READS,
@@ -91,7 +91,7 @@ from quorumlog.types import (
 if TYPE_CHECKING:
     from quorumlog.api.reading.tail_encoder import TailMessage
     from quorumlog.api.reading.tail_stream import TailServices
-    from quorumlog.broker.following.cursor import PartitionCursor
+    from quorumlog.server.broker.following.cursor import PartitionCursor
 
 _REFUSALS: Final = (
     HistoryLost,
@@ -595,7 +595,7 @@ class LogService:
         topic_id: TopicId,
         allow_follower: bool = False,
     ) -> "PartitionCursor":
-        from quorumlog.broker.following.cursor import PartitionCursor
+        from quorumlog.server.broker.following.cursor import PartitionCursor
 
         broker, topic, partition = self._broker, request.topic, request.partition
         start = start_of(request.start)

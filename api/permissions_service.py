@@ -13,28 +13,28 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
-from quorumlog.access.needs import decide
-from quorumlog.admin.metadata_commands import apply_command
-from quorumlog.broker.broker import Broker
-from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.model import NodeInfo
-from quorumlog.metadata.permissions import check_rule_count
-from quorumlog.metadata.proposer import wait_for_metadata
-from quorumlog.net.peer_calls import PeerCalls
-from quorumlog.permissions.answers import Identity
-from quorumlog.permissions.rules import (
+from quorumlog._shared.net.peer_calls import PeerCalls
+from quorumlog._shared.permissions.answers import Identity
+from quorumlog._shared.permissions.rules import (
     ANONYMOUS,
     NODE,
     check_principal,
     check_question,
     is_of_release_0_4,
 )
-from quorumlog.permissions.tokens import MAX_TTL_S
+from quorumlog._shared.permissions.tokens import MAX_TTL_S
+from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
 from quorumlog.protocol._pb import permissions_pb2 as pb
-from quorumlog.status.gossip_view import RUNNING, claims_of
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.needs import decide
+from quorumlog.server.admin.metadata_commands import apply_command
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.model import NodeInfo
+from quorumlog.server.metadata.permissions import check_rule_count
+from quorumlog.server.metadata.proposer import wait_for_metadata
+from quorumlog.server.status.gossip_view import RUNNING, claims_of
 from quorumlog.types import PAGE_BYTES
 
 AUTH_TAG: Final = "auth"

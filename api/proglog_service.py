@@ -14,22 +14,13 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
-from quorumlog.admin.topics import creation
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog.api.reading.plain_records import fetched_slices, held_slices
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.following.cursor import PartitionCursor
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import (
-    CallHold,
-    Hold,
-)
 from quorumlog.errors import (
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -39,12 +30,21 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.log.format.records import encode_record
-from quorumlog.metadata.proposer import wait_for_metadata
-from quorumlog.partition.values import Fetch
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
+from quorumlog.server.admin.topics import creation
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.following.cursor import PartitionCursor
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.response_memory import (
+    CallHold,
+    Hold,
+)
+from quorumlog.server.metadata.proposer import wait_for_metadata
+from quorumlog.server.partition.values import Fetch
 from quorumlog.types import DEFAULT_TOPIC, RecordData
 
 PARTITION: Final = 0

@@ -12,19 +12,19 @@ permissions of ``caller`` are checked before a handler runs (``access/call_rules
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.quotas.tenants import Tenants
-from quorumlog.admin.metadata_commands import apply_command
-from quorumlog.broker.broker import Broker
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._shared.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.errors import InvalidArgument, NotFound
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.commands import BARRIER
-from quorumlog.metadata.model import NodeInfo
-from quorumlog.metadata.quotas import MAX_QUOTAS
-from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.quotas.tenants import Tenants
+from quorumlog.server.admin.metadata_commands import apply_command
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.commands import BARRIER
+from quorumlog.server.metadata.model import NodeInfo
+from quorumlog.server.metadata.quotas import MAX_QUOTAS
 from quorumlog.types import NodeId
 
 QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]

@@ -20,13 +20,10 @@ from functools import partial
 from itertools import count
 from typing import Final, TypeVar
 
-from quorumlog.access.callers import Caller
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.api.reading.plain_records import PlainEncoder, PlainRecords
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.following.tails import SharedTails
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -36,14 +33,17 @@ from quorumlog.errors import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.records import encode_fields
-from quorumlog.metadata.proposer import wait_for_metadata
-from quorumlog.partition.values import At, Earliest, Latest, ProduceAck, Since, Start
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition, on_wire
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.following.tails import SharedTails
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.metadata.proposer import wait_for_metadata
+from quorumlog.server.partition.values import At, Earliest, Latest, ProduceAck, Since, Start
 from quorumlog.types import MAX_BATCH_BYTES
 
 _NEW_TOPIC_S: Final = 1.0

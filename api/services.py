@@ -8,27 +8,27 @@ this module loads neither gRPC, TLS nor gossip.
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.access.gate import Gate
-from quorumlog.access.quotas.tenants import Tenants
-from quorumlog.admin.metadata_commands import confirm_absence
-from quorumlog.admin.topic_guard import TopicGuard
-from quorumlog.admin.topics import TopicAdmin
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._base.runtime.tasks import Tasks
+from quorumlog._shared.net.peer_calls import PeerCalls
 from quorumlog.api.admin_service import AdminService, AskProblems, ScrubNow
 from quorumlog.api.log_service import LogService
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.api.table_service import TABLES, TableService
 from quorumlog.api.writing.produce_request import parse_request
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
-from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.protocol._pb.quorumlog_pb2 import DESCRIPTOR
-from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.quotas.tenants import Tenants
+from quorumlog.server.admin.metadata_commands import confirm_absence
+from quorumlog.server.admin.topic_guard import TopicGuard
+from quorumlog.server.admin.topics import TopicAdmin
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
 
 if TYPE_CHECKING:
-    from quorumlog.transactions.node import NodeTransactions
-    from quorumlog.transactions.sweep import Sweeper
+    from quorumlog.server.transactions.node import NodeTransactions
+    from quorumlog.server.transactions.sweep import Sweeper
 
 SWEEP_S: Final = 15.0
 """The time between two searches for transactions of Kafka that no coordinator will end."""
@@ -136,13 +136,13 @@ class Services(MethodTable):
 
     @cached_property
     def transactions(self) -> "NodeTransactions":
-        from quorumlog.transactions.node import NodeTransactions
+        from quorumlog.server.transactions.node import NodeTransactions
 
         return NodeTransactions(self._broker, self._calls, self._relay)
 
     @cached_property
     def _sweeper(self) -> "Sweeper":
-        from quorumlog.transactions.sweep import Sweeper
+        from quorumlog.server.transactions.sweep import Sweeper
 
         return Sweeper(self._broker, self.transactions)
 

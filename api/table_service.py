@@ -33,24 +33,15 @@ from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from quorumlog.access.call_rules import rule_of
-from quorumlog.access.callers import Caller
-from quorumlog.access.checked_call import CheckedCall
-from quorumlog.access.denials import Allows, without_hidden
-from quorumlog.access.gate import Gate
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime.call_groups import CallGroups
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._shared.permissions.rules import DESCRIBE, GROUP
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.writing.write_attempts import in_its_epoch
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import Hold
-from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.log.format.records import content_size
-from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
-from quorumlog.partition.values import Fetch
-from quorumlog.permissions.rules import DESCRIBE, GROUP
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs, unconfirmed_refusal
@@ -67,14 +58,23 @@ from quorumlog.protocol.names import (
 from quorumlog.protocol.releases import EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
-from quorumlog.quoting import command_line
-from quorumlog.runtime.call_groups import CallGroups
-from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.server.access.call_rules import rule_of
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.checked_call import CheckedCall
+from quorumlog.server.access.denials import Allows, without_hidden
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.response_memory import Hold
+from quorumlog.server.broker.tables import NodeTables
+from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
+from quorumlog.server.partition.values import Fetch
 
 if TYPE_CHECKING:
-    from quorumlog.groups.stores.shared import SharedGroup
-    from quorumlog.tables.server import Outcome, TableServer
-    from quorumlog.transactions.node import NodeTransactions
+    from quorumlog._shared.tables.server import Outcome, TableServer
+    from quorumlog.server.groups.stores.shared import SharedGroup
+    from quorumlog.server.transactions.node import NodeTransactions
 
 TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
 _WRITE: Final = f"/{TABLES.full_name}/Write"
@@ -485,7 +485,7 @@ class TableService:
         """Seal the table if it can be deleted without harm, and raise UnsafeChange otherwise.
         ``TopicGuard`` calls this before it deletes a table. Below feature level 0.3, this only
         checks that the table has no undelivered parts."""
-        from quorumlog.broker.table_deletion import pending_parts, refusal
+        from quorumlog.server.broker.table_deletion import pending_parts, refusal
 
         if self._broker.metadata.has_level(LEVEL_0_3):
             sealing = pb.SealRequest(table=table, topic_id=topic_id)
@@ -518,7 +518,7 @@ class TableService:
         wait_s: float,
         topic_id: TopicId,
     ) -> Fetch:
-        from quorumlog.broker.following.cursor import PartitionCursor
+        from quorumlog.server.broker.following.cursor import PartitionCursor
 
         broker = self._broker
         cursor = PartitionCursor(broker, topic, partition, topic_id, offset, leaders=self._relay)

@@ -22,8 +22,8 @@ from bench.report import Report, heading
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient, Tls
-from quorumlog.net.tls.authority import Authority
-from quorumlog.net.tls.settings import VARIABLES
+from quorumlog._shared.net.tls.authority import Authority
+from quorumlog._shared.net.tls.settings import VARIABLES
 
 _PARTITIONS: Final = 6
 _CLUSTERS: Final = ((3, 1), (3, 4), (3, 16), (15, 4))

@@ -16,8 +16,8 @@ import grpc
 
 from bench.servers import Servers
 from examples.local_cluster import free_address
-from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
-from quorumlog.runtime.varints import read_varint, varint
+from quorumlog._base.runtime.varints import read_varint, varint
+from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
 
 CHANNEL_OPTIONS: Final = tuple(each for each in CLIENT_OPTIONS if "keepalive" not in each[0])
 """etcd closes an idle connection that sends pings, and the client would then leave the leader."""

@@ -13,7 +13,7 @@ from bench.figures import Figure, Scale, in_turns, median_ratio
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient
-from quorumlog.net import channels
+from quorumlog._shared.net import channels
 from quorumlog.testing.ports import reserve_port, text_of
 
 _TOPIC: Final = "load"

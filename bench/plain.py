@@ -17,7 +17,7 @@ from bench.figures import Figure, Scale, in_turns, median_ratio
 from bench.peers.processes import cpu_s
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess
-from quorumlog.net.channels import open_channel
+from quorumlog._shared.net.channels import open_channel
 from quorumlog.protocol._pb import plain_pb2 as pb
 
 _GO_CLIENT: Final = Path(__file__).parents[1] / "examples/clients/go"

@@ -24,8 +24,8 @@ from bench.partitions import process_usage
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient
-from quorumlog.net.tcp_streams.handshake import METADATA_KEY, Offer, connect
-from quorumlog.net.tcp_streams.switching import SWITCH
+from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY, Offer, connect
+from quorumlog._shared.net.tcp_streams.switching import SWITCH
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2, table_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import DEFAULT_TOPIC

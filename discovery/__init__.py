@@ -7,12 +7,12 @@ which nodes vote.
 Programs that need only the list of members start with ``Gossip.start``.
 """
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.member_events import MemberEvent, MemberEventKind
 from quorumlog.discovery.resolver import Resolver
-from quorumlog.ports import Member, MemberState
 
 __all__ = [
     "Gossip",

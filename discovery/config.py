@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.scalars import convert_fields
 from quorumlog.types import subclassable
 
 _POSITIVE = (

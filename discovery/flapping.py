@@ -8,8 +8,8 @@ fails again.
 from collections import OrderedDict, deque
 from typing import Final
 
-from quorumlog.ports import Member, MemberState
-from quorumlog.runtime.logger import get_logger
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.logger import get_logger
 
 FLAPS: Final = 3
 FLAP_WINDOW_S: Final = 300.0

@@ -12,6 +12,9 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.scalars import argument
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import (
@@ -56,9 +59,6 @@ from quorumlog.errors import (
     InvariantViolation,
     QuorumlogError,
 )
-from quorumlog.ports import Member, MemberState
-from quorumlog.runtime.logger import get_logger
-from quorumlog.scalars import argument
 
 _log = get_logger(__name__)
 

@@ -4,12 +4,12 @@ import asyncio
 import base64
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.threads import to_thread
 from quorumlog.discovery.core.output import KeyChange
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.wire.serf_messages import KeyAnswer
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
 

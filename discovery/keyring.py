@@ -18,10 +18,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.runtime.durable_files import replace_private_file
+from quorumlog._base.runtime.system import absolute_path
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.segments.key_ring import check_trust
-from quorumlog.runtime.durable_files import replace_private_file
-from quorumlog.runtime.system import absolute_path
 
 KEY_SIZES: Final = (16, 24, 32)
 MAX_KEYS: Final = 16

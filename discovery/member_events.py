@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.errors import QuorumlogError
-from quorumlog.ports import Member, MemberState
 from quorumlog.types import subclassable
 
 

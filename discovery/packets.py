@@ -5,10 +5,10 @@ import socket
 from collections.abc import Callable
 from typing import Final, cast
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.discovery.sockets import HostConverter, from_socket, routes
 from quorumlog.discovery.wire.messages import Address
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
 
 _log = get_logger(__name__)
 

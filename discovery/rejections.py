@@ -3,9 +3,9 @@
 from collections import Counter
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.errors import QuorumlogError
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
 
 _log = get_logger(__name__)
 

@@ -4,9 +4,9 @@ import socket
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from quorumlog._base.runtime.threads import to_thread
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.threads import to_thread
 
 _LOOKUP_TIMEOUT_S: Final = 5.0
 

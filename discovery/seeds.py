@@ -8,16 +8,16 @@ from enum import Enum
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.resolver import Resolver
 from quorumlog.discovery.sockets import reachable_host
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError, InvariantViolation
-from quorumlog.net.addresses import parse_address
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 

@@ -10,7 +10,8 @@ from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import AddressInUse, ConfigError
 
 routes: Final[dict[Address, Address]] = {}
-"""Addresses to which this process sends instead of others, as in ``quorumlog.net.channels``."""
+"""Addresses to which this process sends instead of others, as in
+``quorumlog._shared.net.channels``."""
 
 _BIND_TRIES: Final = 16
 _BACKLOG: Final = 64

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Coroutine
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.rejections import Rejections
@@ -19,7 +20,6 @@ from quorumlog.discovery.wire.codec import encode_message, encode_push_pull
 from quorumlog.discovery.wire.envelope import Envelope
 from quorumlog.discovery.wire.messages import Address, Ping, PushPull
 from quorumlog.errors import InvariantViolation, ProtocolError
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

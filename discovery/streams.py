@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final
 
+from quorumlog._base.runtime.scheduler import Work, defer
 from quorumlog.discovery.sockets import routes
 from quorumlog.discovery.wire.codec import encode_message, encode_push_pull
 from quorumlog.discovery.wire.envelope import Envelope, EnvelopeDecoder
 from quorumlog.discovery.wire.messages import Ack, Address, Ping, PushPull, RemoteError
 from quorumlog.discovery.wire.messages import StreamMessage as Message
 from quorumlog.errors import ProtocolError
-from quorumlog.runtime.scheduler import Work, defer
 
 _CHUNK_BYTES: Final = 64 * 1024
 _CLOSE_TIMEOUT_S: Final = 1.0

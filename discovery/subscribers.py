@@ -4,12 +4,12 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
+from quorumlog._base.ports import Member
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.discovery.core.output import EventReceived, NameConflicted
 from quorumlog.discovery.member_events import MemberEvents
 from quorumlog.errors import DuplicateNode, QuorumlogError
-from quorumlog.ports import Member
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
 
 T = TypeVar("T")
 

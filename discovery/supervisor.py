@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.tasks import TaskGroup, start_task
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.tasks import TaskGroup, start_task
 
 _log = get_logger(__name__)
 

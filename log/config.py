@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.scalars import convert_fields
 from quorumlog.types import subclassable
 
 FSYNC_ALWAYS: Final = "always"

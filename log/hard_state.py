@@ -16,11 +16,11 @@ import struct
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, DiskFull, InvalidArgument, LogFenced
 from quorumlog.log.segments.disk_errors import is_full, shortage_of
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.slots import SlotPair
-from quorumlog.ports import Disk, File
 from quorumlog.types import NodeId, Term
 
 MAX_NODE_ID_BYTES: Final = 64

@@ -6,9 +6,9 @@ list of segments (:mod:`quorumlog.log.opening.segment_list`). So a list that is 
 is ignored.
 """
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import LOCK_NAME
-from quorumlog.ports import Disk
 
 _MAX_BYTES = 20
 

@@ -4,6 +4,7 @@ from _thread import LockType
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.filtering.indexer import Indexer
@@ -25,7 +26,6 @@ from quorumlog.log.writing.presence import Presence
 from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.ports import Clock, Disk
 
 if TYPE_CHECKING:
     from quorumlog.log.holes.patcher import Patcher

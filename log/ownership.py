@@ -15,13 +15,13 @@ empty.
 import os
 from typing import Final
 
+from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import ForeignLog, LogLocked, OwnedByNode
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
-from quorumlog.ports import Disk, Lock
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -227,7 +227,7 @@ class ReplicaOwner:
         except OSError as error:
             # Not at the top of the file, because embedded logs import this module too, and start
             # faster without `logging`.
-            from quorumlog.runtime.logger import get_logger
+            from quorumlog._base.runtime.logger import get_logger
 
             get_logger(__name__).warning("replica_not_marked", path=self._path, error=str(error))
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.quoting import shell_words
+from quorumlog._base.quoting import shell_words
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

@@ -40,10 +40,10 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import replace_file
 from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import MAX_BODY_BYTES
-from quorumlog.ports import Disk
-from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import Index, Offset, Term
 
 MAX_STATE_BYTES: Final = 64 * 1024 * 1024

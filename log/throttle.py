@@ -2,7 +2,7 @@
 
 from typing import Final, Protocol
 
-from quorumlog.ports import Clock
+from quorumlog._base.ports import Clock
 
 MIN_BYTES_S: Final = 4096
 """The lowest rate that settings accept: one page per second."""

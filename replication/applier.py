@@ -17,6 +17,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.scheduler import Work, defer
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Corrupt, InvariantViolation, Unavailable
 from quorumlog.log.format.batch import Batch, Kind, size_of
 from quorumlog.log.log import Log
@@ -29,9 +32,6 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import AppliesRuns, StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, RaftGroupId
 
 _log = get_logger(__name__)

@@ -8,8 +8,8 @@ docs/design/memory.md has the reasons.
 from collections.abc import Callable
 from typing import Final
 
+from quorumlog._base.runtime.budgets import Account, Budgets
 from quorumlog.errors import Overloaded
-from quorumlog.runtime.budgets import Account, Budgets
 
 SMALL_BYTES: Final = 32 * 1024
 """A replica may always hold this much, so that leases and small writes pass beside an import."""

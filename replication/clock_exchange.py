@@ -14,8 +14,9 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
+from quorumlog._base.ports import Clock, ClockReading
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.clocks import (
     CLOCK_GROUP,
@@ -24,7 +25,6 @@ from quorumlog.replication.clocks import (
     ClockTrust,
     ClusterTime,
 )
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)

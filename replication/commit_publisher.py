@@ -11,12 +11,12 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Disk, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.log.replica.commit_file import commit_path_of, encode_commit, load_commits
 from quorumlog.log.segments.paths import parent_of
-from quorumlog.ports import Disk, Executor
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import RaftGroupId, Term
 
 _DELAY_S: Final = 0.05

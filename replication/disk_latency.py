@@ -25,12 +25,12 @@ from dataclasses import dataclass
 from math import exp
 from typing import Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.idleness import Idleness
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.metrics import Histogram
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import Clock, Disk
-from quorumlog.runtime.idleness import Idleness
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.metrics import Histogram
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 DISK_GROUP: Final = RaftGroupId((1 << 64) - 3)

@@ -9,10 +9,11 @@ from collections.abc import Callable, Sequence
 from math import ceil, inf
 from typing import Any, Final, Protocol
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import DiskFull
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.core.ready import Event
@@ -23,7 +24,6 @@ from quorumlog.replication.preloading import Preloader
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Outgoing, Worklists
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 _MIN_SPEEDUP: Final = 8

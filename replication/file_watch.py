@@ -24,14 +24,14 @@ from functools import partial
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from quorumlog._base.ports import Executor
+from quorumlog._base.runtime.idleness import Idleness
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Closed, Corrupt, DiskFull, LogFenced
-from quorumlog.ports import Executor
 from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.idleness import Idleness
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import RaftGroupId
 
 INTERVAL_S: Final = 5.0

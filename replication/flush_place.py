@@ -17,10 +17,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, Protocol, runtime_checkable
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.log.writing.flusher import Flushed
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.disk_latency import DiskLatency
-from quorumlog.runtime.tasks import as_future
 
 _WEIGHT: Final = 0.125
 """The weight of the newest flush in the average."""

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.ports import Clock, Disk, File
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import Corrupt, ForeignLog, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
@@ -23,7 +25,6 @@ from quorumlog.log.segments.paths import SEGMENT_SUFFIX
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
-from quorumlog.ports import Clock, Disk, File
 from quorumlog.replication.catch_up.replica_removal import (
     finish_removal,
     is_removed,
@@ -50,7 +51,6 @@ from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.saved_state import FoundStates
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 if TYPE_CHECKING:

@@ -32,13 +32,13 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import replace_file
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import DiskFull, ProtocolError, StorageError
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.segments.disk_errors import is_full, shortage_of
-from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
-from quorumlog.runtime.durable_files import replace_file
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import RaftGroupId, Term
 
 TERMS_AHEAD: Final = 64

@@ -8,12 +8,17 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Budgets
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.disk_reads import DiskReads
+from quorumlog._base.runtime.idleness import Idleness
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import Closed, Corrupt, DiskFull, ForeignLog, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.generations import Generation, is_left_behind
@@ -47,11 +52,6 @@ from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Budgets
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.disk_reads import DiskReads
-from quorumlog.runtime.idleness import Idleness
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId, Term
 
 if TYPE_CHECKING:

@@ -13,6 +13,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.idleness import Idleness
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import (
     Closed,
     Corrupt,
@@ -22,10 +25,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Draft
-from quorumlog.ports import Clock
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.idleness import Idleness
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index
 
 _log = get_logger(__name__)

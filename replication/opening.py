@@ -18,10 +18,12 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from quorumlog._base.ports import Clock, Disk, Executor
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.disk_reads import DiskReads
 from quorumlog.errors import Closed, Corrupt, StorageError
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -45,8 +47,6 @@ from quorumlog.replication.saved_state import FoundStates, MachineState, StateSa
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import RecordsInLog, StateMachine
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 

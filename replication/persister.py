@@ -27,17 +27,17 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, Literal, Protocol
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import DiskFull, InvariantViolation
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flushed
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.space_reserve import Purpose, SpaceReserve
 from quorumlog.replication.worklists import Outgoing, Worklists
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 TIMER_STEP_S: Final = 0.001

@@ -22,8 +22,9 @@ driver after each change.
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol, runtime_checkable
 
+from quorumlog._base.ports import Clock, PeerTransport
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import Clock, PeerTransport
 from quorumlog.replication.batch_memory import SMALL_BYTES, BatchMemory
 from quorumlog.replication.catch_up.messages import FIRST_TYPE
 from quorumlog.replication.catch_up.pacing import CommitTimer
@@ -34,7 +35,6 @@ from quorumlog.replication.quiescence.notices import CommitNotices
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode, encode
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
 
 Frame = Sequence[tuple[RaftGroupId, memoryview]]
@@ -45,7 +45,8 @@ _log = get_logger(__name__)
 
 @runtime_checkable
 class FrameTransport(Protocol):
-    """A :class:`~quorumlog.ports.PeerTransport` that also takes and delivers lists of messages."""
+    """A :class:`~quorumlog._base.ports.PeerTransport` that also takes and delivers lists of
+    messages."""
 
     def send_frame(self, peer: NodeId, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
         """As ``send`` for each message, but at once if possible. False: some have to wait."""

@@ -12,6 +12,9 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, cached
+from quorumlog._base.runtime.scheduler import Work
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Corrupt, IndexOutOfRange, StorageError, Unavailable
 from quorumlog.log.log import Log
 from quorumlog.replication.core.follower import first_conflict
@@ -19,9 +22,6 @@ from quorumlog.replication.core.messages import AppendRequest, AppendResponse, M
 from quorumlog.replication.core.progress import find_conflict_by_term
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.replica_reads import ReplicaReads
-from quorumlog.runtime.cached_reads import WouldBlock, cached
-from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId
 
 

@@ -16,9 +16,9 @@ from collections import deque
 from operator import itemgetter
 from typing import Any
 
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.errors import NotLeader
 from quorumlog.log.format.batch import Batch, BatchHeader
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.types import Index
 
 _Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]

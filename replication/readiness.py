@@ -28,8 +28,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._base.ports import Clock
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.quiescence.heartbeat import MAX_LOADING

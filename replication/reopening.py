@@ -5,12 +5,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import RaftGroupId
 
 _log = get_logger(__name__)

@@ -11,6 +11,10 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.scheduler import Work
+from quorumlog._base.runtime.tasks import shielded, start_task
 from quorumlog.errors import (
     Closed,
     Corrupt,
@@ -28,7 +32,6 @@ from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.batch_memory import BatchMemory
@@ -70,9 +73,6 @@ from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import shielded, start_task
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 T = TypeVar("T")

@@ -5,13 +5,13 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, cached
+from quorumlog._base.runtime.disk_reads import DiskReads
+from quorumlog._base.runtime.scheduler import Work
 from quorumlog.errors import Corrupt, KeyMissing, StorageError, WrongKey
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.disk_errors import Unreadable
 from quorumlog.log.segments.paths import first_index_of, name_of, parent_of
-from quorumlog.runtime.cached_reads import WouldBlock, cached
-from quorumlog.runtime.disk_reads import DiskReads
-from quorumlog.runtime.scheduler import Work
 
 T = TypeVar("T")
 

@@ -16,6 +16,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.ports import Disk, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import InvariantViolation, ProtocolError, StorageError
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, size_of
 from quorumlog.log.log import Log
@@ -28,13 +32,9 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     save_snapshot,
 )
-from quorumlog.ports import Disk, Executor
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import PartwiseSnapshot, StateMachine
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, RaftGroupId
 
 _NO_BOUND: Final = (1 << 64) - 1

@@ -24,16 +24,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, Protocol
 
+from quorumlog._base.ports import Clock, Disk, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import as_future, shielded, start_task
 from quorumlog.errors import Closed, QuorumlogError
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
 from quorumlog.replication.trimmer import Trimmer
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import as_future, shielded, start_task
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
 _log = get_logger(__name__)

@@ -22,9 +22,9 @@ from enum import Enum
 from threading import Lock
 from typing import Final, TypeVar
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import DiskFull
 from quorumlog.log.segments.disk_errors import is_full
-from quorumlog.ports import Disk
 
 T = TypeVar("T")
 

@@ -10,18 +10,18 @@ from functools import partial
 from threading import Event
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from quorumlog._base.ports import Executor
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._base.runtime.tasks import as_future, shielded
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.log import Log, SegmentInfo
-from quorumlog.ports import Executor
 from quorumlog.protocol.retention import Retention
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import as_future, shielded
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:

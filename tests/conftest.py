@@ -31,7 +31,7 @@ import pytest
 import structlog
 from hypothesis import settings
 
-from quorumlog.runtime.logger import PROCESSORS
+from quorumlog._base.runtime.logger import PROCESSORS
 from support.cloud_environment import confine_cloud_clients
 
 confine_cloud_clients()

@@ -219,7 +219,7 @@ _NAMES: Final = {
 _IMPORTS: Final = {
     "Any": "typing",
     "Iterator": "collections.abc",
-    "check_running": "quorumlog.runtime.affinity",
+    "check_running": "quorumlog._base.runtime.affinity",
     "partial": "functools",
     **dict.fromkeys(["kept", *LEASES.values()], "quorumlog.coordination.blocking.locks"),
     **{_NAMES[name]: "quorumlog." + copy.rpartition(".")[0] for name, copy in _COPIES.items()},

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from quorumlog.cli.serve import serve
-from quorumlog.node import config
+from quorumlog.server.node import config
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "configuration.md"
 

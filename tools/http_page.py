@@ -5,10 +5,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from quorumlog.http.errors import STATUSES
-from quorumlog.http.parameters import FORM, LIMIT, Parameter
-from quorumlog.http.route import Route
-from quorumlog.http.routes import ROUTES
+from quorumlog.server.http.errors import STATUSES
+from quorumlog.server.http.parameters import FORM, LIMIT, Parameter
+from quorumlog.server.http.route import Route
+from quorumlog.server.http.routes import ROUTES
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "http.md"
 

@@ -1,4 +1,4 @@
-"""Generate the codecs in src/quorumlog/kafka/wire/messages from Kafka's message specifications.
+"""Generate the codecs in server/kafka/wire/messages from Kafka's message specifications.
 
 `make codecs` runs this program, and a test fails if the codecs are out of date.
 
@@ -21,7 +21,7 @@ from zipfile import ZipFile
 
 ROOT = Path(__file__).resolve().parent.parent
 JARS = ROOT / ".cache" / "kafka"
-PACKAGE = ROOT / "src" / "quorumlog" / "kafka" / "wire" / "messages"
+PACKAGE = ROOT / "src" / "quorumlog" / "server" / "kafka" / "wire" / "messages"
 
 VERSIONS = {
     "Produce": (3, 12),
@@ -247,7 +247,7 @@ class _Module:
                 *(["from itertools import starmap"] if "starmap(" in classes else []),
                 "from struct import Struct",
                 "from typing import ClassVar, Final, Self\n",
-                "from quorumlog.kafka.wire.primitives import "
+                "from quorumlog.server.kafka.wire.primitives import "
                 + ("LENGTHS, " if "LENGTHS[" in classes else "")
                 + "Reader, Writer",
                 "from quorumlog.types import Buffer\n" if "[Buffer]" in classes else "",

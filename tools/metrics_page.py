@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
+from quorumlog._base.runtime.metrics import BUCKETS_S, Family
 from quorumlog.client import metrics as client
-from quorumlog.node.metrics import families as node
-from quorumlog.runtime.metrics import BUCKETS_S, Family
+from quorumlog.server.node.metrics import families as node
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "metrics.md"
 

@@ -11,18 +11,7 @@ from google.protobuf import descriptor_pool
 from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
-import quorumlog.node.ports.server  # noqa: F401  (it imports the descriptors of the other services)
-from quorumlog.access.call_rules import (
-    MISSING_TOPIC,
-    RULES,
-    SOME_TOPIC,
-    Callers,
-    CallRule,
-    Need,
-)
-from quorumlog.access.denials import EVENTS
-from quorumlog.access.needs import permission_of
-from quorumlog.http.routes import ROUTES
+import quorumlog.server.node.ports.server  # noqa: F401  (it imports the descriptors of the other services)
 from quorumlog.protocol._pb import (  # noqa: F401  (a node imports these descriptors on demand)
     backup_pb2,
     permissions_pb2,
@@ -31,6 +20,17 @@ from quorumlog.protocol._pb import (  # noqa: F401  (a node imports these descri
     quotas_pb2,
 )
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUP
+from quorumlog.server.access.call_rules import (
+    MISSING_TOPIC,
+    RULES,
+    SOME_TOPIC,
+    Callers,
+    CallRule,
+    Need,
+)
+from quorumlog.server.access.denials import EVENTS
+from quorumlog.server.access.needs import permission_of
+from quorumlog.server.http.routes import ROUTES
 
 PAGE: Final = Path(__file__).parent.parent / "docs" / "reference" / "permissions.md"
 

@@ -17,12 +17,12 @@ trap 'rm -rf "$out"' EXIT
 "$generator/bin/python" -m grpc_tools.protoc \
   -I quorumlog/log/_pb/record.proto=api/_pb/record.proto \
   -I quorumlog/log/_pb/columns.proto=log/_pb/columns.proto \
-  -I quorumlog/protocol/_pb=api/_pb -I quorumlog/metadata/_pb=src/quorumlog/metadata/_pb -I quorumlog/tables/_pb=src/quorumlog/tables/_pb \
+  -I quorumlog/protocol/_pb=api/_pb -I quorumlog/server/metadata/_pb=src/quorumlog/server/metadata/_pb -I quorumlog/_shared/tables/_pb=src/quorumlog/_shared/tables/_pb \
   --python_out="$out" --pyi_out="$out" \
   api/_pb/{record,quorumlog,plain,peer,proglog,table,permissions,backup,quotas}.proto log/_pb/columns.proto \
-  src/quorumlog/metadata/_pb/metadata.proto src/quorumlog/tables/_pb/stored.proto
+  src/quorumlog/server/metadata/_pb/metadata.proto src/quorumlog/_shared/tables/_pb/stored.proto
 status=0
-for pair in log/_pb:log/_pb protocol/_pb:src/quorumlog/protocol/_pb metadata/_pb:src/quorumlog/metadata/_pb tables/_pb:src/quorumlog/tables/_pb; do
+for pair in log/_pb:log/_pb protocol/_pb:src/quorumlog/protocol/_pb server/metadata/_pb:src/quorumlog/server/metadata/_pb _shared/tables/_pb:src/quorumlog/_shared/tables/_pb; do
   for file in "$out/quorumlog/${pair%%:*}"/*; do
     target="${pair#*:}/$(basename "$file")"
     if [ "${1:-}" = --check ]; then

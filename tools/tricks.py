@@ -35,21 +35,21 @@ EXCEPTIONS: Final[Exceptions] = {
     "frames": {
         "eventstore/aggregates/retry_check.py": _RETRIES,
         "client/consuming/handling.py": _LOOPS,
-        "signal_handlers.py": _SIGNALS,
-        "program_warnings.py": "a warning names the program's line, and only its own arguments",
-        "node/loop_watch.py": "logs where a node's event loop is blocked",
+        "_base/signal_handlers.py": _SIGNALS,
+        "_base/program_warnings.py": "a warning names the program's line, and its own arguments",
+        "server/node/loop_watch.py": "logs where a node's event loop is blocked",
         "tracing/spans.py": "formats a traceback without source lines and messages",
     },
     "bytecode": {
         "eventstore/aggregates/retry_check.py": _RETRIES,
         "client/consuming/handling.py": _LOOPS,
-        "signal_handlers.py": _SIGNALS,
+        "_base/signal_handlers.py": _SIGNALS,
         "eventstore/aggregates/dynamic_code.py": _SNAPSHOTS,
         "eventstore/aggregates/fingerprint.py": _SNAPSHOTS,
     },
     "heap scans": {
         "eventstore/aggregates/retry_check.py": _RETRIES,
-        "net/grpc_use.py": "a fork must follow the collection of closed channels, and keep others",
+        "_shared/net/grpc_use.py": "a fork must collect closed channels first, and keep others",
         "testing/fork_server.py": _FORK_SERVER,
     },
     "tuning": {
@@ -57,11 +57,11 @@ EXCEPTIONS: Final[Exceptions] = {
         "cli/work.py": "the command's own process must stop in time while handlers compute",
         "local/directory.py": _NODE,
         "local/process.py": _NODE,
-        "node/loop_watch.py": _NODE,
-        "node/main.py": _NODE,
-        "runtime/collector.py": _NODE,
+        "server/node/loop_watch.py": _NODE,
+        "server/node/main.py": _NODE,
+        "_base/runtime/collector.py": _NODE,
         "protocol/surroundings.py": "defines a function that is banned below",
-        "runtime/system.py": "defines two functions that are banned below",
+        "_base/runtime/system.py": "defines two functions that are banned below",
         "testing/fork_server.py": _FORK_SERVER,
     },
     "import hooks": {
@@ -69,10 +69,12 @@ EXCEPTIONS: Final[Exceptions] = {
         "local/directory.py": _NODE,
     },
     "private parts": {
-        "runtime/cpython.py": "no API tells of subinterpreters, or frees import locks after a fork",
-        "runtime/log_relay.py": "a log handler may use a client, and no API lists the handlers",
+        "_base/runtime/cpython.py": "no API tells of subinterpreters, or frees import locks",
+        "_base/runtime/log_relay.py": "a log handler may use a client, and no API lists handlers",
     },
-    _EAGER: {"runtime/tasks.py": "wraps them, so that the program's task factory changes no order"},
+    _EAGER: {
+        "_base/runtime/tasks.py": "wraps them, so that the program's task factory changes no order"
+    },
 }
 """For each kind of trick, the files that may use it and why. Paths omit ``src/quorumlog/``."""
 
@@ -88,9 +90,9 @@ BANNED_NAMES: Final = {
     "tuning": """
         gc.disable gc.enable gc.freeze gc.unfreeze gc.set_threshold gc.callbacks
         sys.setswitchinterval sys.setrecursionlimit threading.stack_size resource.setrlimit os.nice
-        quorumlog.runtime.collector quorumlog.runtime.heap
-        quorumlog.runtime.system.raise_descriptor_limit
-        quorumlog.runtime.system.shorten_switch_interval
+        quorumlog._base.runtime.collector quorumlog._base.runtime.heap
+        quorumlog._base.runtime.system.raise_descriptor_limit
+        quorumlog._base.runtime.system.shorten_switch_interval
         quorumlog.protocol.surroundings.raise_limits
     """,
     "import hooks": "sys.meta_path sys.path_hooks",

@@ -11,25 +11,25 @@ from functools import partial
 from itertools import combinations, islice
 from typing import Final
 
-from quorumlog.broker.broker import Broker
-from quorumlog.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
-from quorumlog.metadata.levels import LEVEL_0_3
-from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import REOPENING
 from quorumlog.replication.readiness import Backlog
-from quorumlog.status.redundancy import one_replica_warning, two_replicas_warning
-from quorumlog.status.reports.replica_states import (
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
+from quorumlog.server.metadata.levels import LEVEL_0_3
+from quorumlog.server.metadata.model import PartitionInfo, Topic
+from quorumlog.server.metadata.state import MetadataState, names_of
+from quorumlog.server.status.redundancy import one_replica_warning, two_replicas_warning
+from quorumlog.server.status.reports.replica_states import (
     GroupView,
     ReplicaState,
     ReplicaStates,
     ReplicaView,
 )
-from quorumlog.status.reports.usage import DiskFault, Usage
-from quorumlog.status.stopping import WAY_OUT_IF_STUCK
-from quorumlog.status.warnings import UNREACHABLE_S
+from quorumlog.server.status.reports.usage import DiskFault, Usage
+from quorumlog.server.status.stopping import WAY_OUT_IF_STUCK
+from quorumlog.server.status.warnings import UNREACHABLE_S
 from quorumlog.types import LOSS_JUMP, METADATA_GROUP, NodeId, RaftGroupId
 
 _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
@@ -177,7 +177,7 @@ class ReplicationSummary:
             status.problems.extend(self._voters_behind(self._states))
 
     def _damaged(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
-        from quorumlog.status.damage import advice_on
+        from quorumlog.server.status.damage import advice_on
 
         metadata = self._metadata
         groups = [it for it in sorted(states.damage) if it == METADATA_GROUP or metadata.group(it)]

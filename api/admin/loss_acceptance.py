@@ -1,14 +1,14 @@
 """The call ``AcceptLoss``: converts between its messages and the plan."""
 
-from quorumlog.admin.loss_acceptance import LossAcceptance, LossPlan
-from quorumlog.broker.broker import Broker
+from quorumlog._base.runtime.tasks import shielded
 from quorumlog.errors import InvalidArgument
-from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.repair.damage import Outlook
-from quorumlog.runtime.tasks import shielded
-from quorumlog.status.reports.damage import MAX_RANGES, describe_all
+from quorumlog.server.admin.loss_acceptance import LossAcceptance, LossPlan
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata.state import MetadataState, names_of
+from quorumlog.server.status.reports.damage import MAX_RANGES, describe_all
 
 
 async def accept_loss(broker: Broker, request: pb.AcceptLossRequest) -> pb.AcceptLossResponse:

@@ -18,13 +18,13 @@ reached in time. The caller is ``quorumlog cluster check-objects``.
 import asyncio
 from typing import Final
 
-from quorumlog.admin.metadata_commands import apply_command
-from quorumlog.broker.broker import Broker
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
-from quorumlog.metadata.commands import BARRIER
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.admin.metadata_commands import apply_command
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.types import RaftGroupId
 
 _MAX_POSITIONS: Final = 1000

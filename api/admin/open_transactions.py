@@ -13,18 +13,18 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
-from quorumlog.access.needs import check_need
+from quorumlog._base.quoting import command_line, shell_word
+from quorumlog._shared.permissions.rules import DESCRIBE, TRANSACTIONAL_ID
 from quorumlog.errors import PermissionDenied, QuorumlogError
-from quorumlog.metadata.state import MetadataState
-from quorumlog.permissions.rules import DESCRIBE, TRANSACTIONAL_ID
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.quoting import command_line, shell_word
-from quorumlog.status.reports.held_back import HeldBack
-from quorumlog.transactions.coordinator import Held
-from quorumlog.transactions.node import NodeTransactions
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.needs import check_need
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.status.reports.held_back import HeldBack
+from quorumlog.server.transactions.coordinator import Held
+from quorumlog.server.transactions.node import NodeTransactions
 
 PROBLEM: Final = "TransactionOpenTooLong"
 SEVERITY: Final = "warning"

@@ -2,15 +2,15 @@
 
 from typing import Final
 
-from quorumlog.admin.partition_recovery import PartitionRecovery
-from quorumlog.admin.recovery_plan import Step
-from quorumlog.broker.broker import Broker
 from quorumlog.errors import InvalidArgument
-from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
 from quorumlog.replication.catch_up.generations import Loss
-from quorumlog.status.safety import argument_for
+from quorumlog.server.admin.partition_recovery import PartitionRecovery
+from quorumlog.server.admin.recovery_plan import Step
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.status.safety import argument_for
 from quorumlog.types import PAGE_BYTES
 
 MAX_CONFIRMED: Final = 200

@@ -7,13 +7,13 @@ client may not describe.
 from collections.abc import Callable
 from typing import Final
 
-from quorumlog.access.call_rules import Need
-from quorumlog.metadata.state import MetadataState
-from quorumlog.permissions.rules import DESCRIBE, GROUP, TOPIC, TRANSACTIONAL_ID
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._shared.permissions.rules import DESCRIBE, GROUP, TOPIC, TRANSACTIONAL_ID
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.transaction_keys import Entry
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.transactions.coordinator import Coordinator
+from quorumlog.server.access.call_rules import Need
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.transactions.coordinator import Coordinator
 from quorumlog.types import RaftGroupId
 
 _PAGE_BYTES: Final = 256 * 1024

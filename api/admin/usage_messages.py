@@ -8,9 +8,9 @@ The size of a partition is that of its largest replica, and not the sum of its r
 
 from collections.abc import Mapping
 
-from quorumlog.metadata.model import Topic
 from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.status.reports.usage import (
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.status.reports.usage import (
     INTERVAL_S,
     WIDTH,
     Series,

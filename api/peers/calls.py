@@ -14,15 +14,9 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from quorumlog.access.callers import FORWARDED
-from quorumlog.errors import (
-    NotLeader,
-    OutcomeUnknown,
-    ProtocolError,
-    QuorumlogError,
-    Unavailable,
-)
-from quorumlog.net.channels import (
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
+from quorumlog._shared.net.channels import (
     PEER_OPTIONS,
     PROBE_OPTIONS,
     Metadata,
@@ -30,13 +24,19 @@ from quorumlog.net.channels import (
     diagnosis_of,
     open_channel,
 )
-from quorumlog.net.peer_calls import Introduction, PeerCalls, RemoteMethod, introduction_of
-from quorumlog.net.rpc_status import error_from_rpc
-from quorumlog.net.tls.certificates import Certificates
-from quorumlog.net.tls.diagnosis import Diagnosis
+from quorumlog._shared.net.peer_calls import Introduction, PeerCalls, RemoteMethod, introduction_of
+from quorumlog._shared.net.rpc_status import error_from_rpc
+from quorumlog._shared.net.tls.certificates import Certificates
+from quorumlog._shared.net.tls.diagnosis import Diagnosis
+from quorumlog.errors import (
+    NotLeader,
+    OutcomeUnknown,
+    ProtocolError,
+    QuorumlogError,
+    Unavailable,
+)
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.server.access.callers import FORWARDED
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

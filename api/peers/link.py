@@ -5,10 +5,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Account
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Wakeup, start_task
 from quorumlog.api.peers.frames import HEAD_SIZE, join_frame, split_frame
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Wakeup, start_task
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)

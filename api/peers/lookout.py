@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NoReturn
 
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog._shared.net.channels import routes
 from quorumlog.api.peers.link import PeerLink
 from quorumlog.discovery.resolver import SystemResolver
 from quorumlog.errors import ConfigError
-from quorumlog.net.addresses import parse_address
-from quorumlog.net.channels import routes
 
 _INTERVAL_S: Final = 0.2
 """Below the default election timeout."""

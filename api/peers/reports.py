@@ -10,19 +10,19 @@ The caller has been admitted before a handler runs, so no handler looks at ``cal
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from quorumlog.access.callers import Caller
-from quorumlog.broker.limits import MAX_POSITIONS
-from quorumlog.control.accepted_loss import accept_loss_here
-from quorumlog.control.controller import Controller
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication.host import GroupHost
-from quorumlog.status.backlogs import backlogs_here, backlogs_reply
-from quorumlog.status.reports.led_groups import led_groups_reply
-from quorumlog.status.reports.replacements import replacements_reply
-from quorumlog.status.reports.replica_states import replica_states_reply
-from quorumlog.status.reports.usage import usage_reply
-from quorumlog.status.survey import MAX_GROUPS
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.broker.limits import MAX_POSITIONS
+from quorumlog.server.control.accepted_loss import accept_loss_here
+from quorumlog.server.control.controller import Controller
+from quorumlog.server.status.backlogs import backlogs_here, backlogs_reply
+from quorumlog.server.status.reports.led_groups import led_groups_reply
+from quorumlog.server.status.reports.replacements import replacements_reply
+from quorumlog.server.status.reports.replica_states import replica_states_reply
+from quorumlog.server.status.reports.usage import usage_reply
+from quorumlog.server.status.survey import MAX_GROUPS
 from quorumlog.types import RaftGroupId
 
 

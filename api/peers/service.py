@@ -25,10 +25,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.access.callers import Caller
+from quorumlog._shared.net.peer_calls import Introduction, introduction_message
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.net.peer_calls import Introduction, introduction_message
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.server.access.callers import Caller
 
 if TYPE_CHECKING:
     from quorumlog.api.peers.reports import ReportService

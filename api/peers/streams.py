@@ -4,7 +4,8 @@ The node with the smaller id connects. If it cannot, because the advertised addr
 firewall blocks this direction, the other node connects after some seconds. The first message in
 each direction is a ``Hello`` with the identity of the sender. Streams of other clusters are
 refused, and so are those of a second process with the id of a connected node. The response to the
-hello offers to continue on plain TCP (:mod:`quorumlog.net.tcp_streams`). Older nodes ignore that.
+hello offers to continue on plain TCP (:mod:`quorumlog._shared.net.tcp_streams`). Older nodes ignore
+that.
 """
 
 import asyncio
@@ -17,6 +18,16 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
+from quorumlog._base.runtime.backoff import doubled
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Account
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
+from quorumlog._base.runtime.tasks import TaskGroup, start_task
+from quorumlog._shared.net.channels import Metadata, open_channel, other_port, reader_of
+from quorumlog._shared.net.peer_calls import Introduction
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
+from quorumlog._shared.net.tcp_streams.switching import SwitchingStream
+from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.api.peers.frames import FORMAT
 from quorumlog.api.peers.link import FrameHandler, PeerLink
 from quorumlog.api.peers.lookout import watch_address
@@ -30,18 +41,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongCluster,
 )
-from quorumlog.net.channels import Metadata, open_channel, other_port, reader_of
-from quorumlog.net.peer_calls import Introduction
-from quorumlog.net.tcp_streams.listener import StreamListener
-from quorumlog.net.tcp_streams.switching import SwitchingStream
-from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import is_further_worker
-from quorumlog.runtime.backoff import doubled
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.tasks import TaskGroup, start_task
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)

@@ -12,8 +12,8 @@ batches that compaction has removed, or whose transaction was aborted.
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from quorumlog.partition.values import Fetch
-from quorumlog.runtime.varints import Encodings, varint
+from quorumlog._base.runtime.varints import Encodings, varint
+from quorumlog.server.partition.values import Fetch
 from quorumlog.types import MAX_PACKED_BYTES, Buffer
 
 # A field begins with its tag: 8 times its number, plus 2 if a length follows.

@@ -4,13 +4,7 @@ from collections import deque
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from quorumlog.broker.following.tails import Encoder, Tail
-from quorumlog.broker.response_memory import (
-    SMALL_BYTES,
-    UNCOUNTED_BYTES,
-    Hold,
-    ResponseMemory,
-)
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog.errors import (
     CodecUnavailable,
     InvalidBatch,
@@ -20,8 +14,14 @@ from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.loops import scanning
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.page_slices import PageSlice, slices_of
-from quorumlog.partition.values import Fetch
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.server.broker.following.tails import Encoder, Tail
+from quorumlog.server.broker.response_memory import (
+    SMALL_BYTES,
+    UNCOUNTED_BYTES,
+    Hold,
+    ResponseMemory,
+)
+from quorumlog.server.partition.values import Fetch
 
 _SLICE_BYTES: Final = 128 * 1024
 """So much is converted in one step, unless a single record is larger."""

@@ -22,21 +22,21 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.runtime.scheduler import Work, defer_if_long
+from quorumlog._base.runtime.tasks import Wakeup
 from quorumlog.api.serving.request_reader import RequestReader
-from quorumlog.broker.following.cursor import PartitionCursor
-from quorumlog.broker.following.ports import Partitions
-from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import CallHold, Hold, Purpose
-from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.queries import check_size
 from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorIndex, TagSelector
-from quorumlog.partition.selections import Selections
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import Wakeup
+from quorumlog.server.broker.following.cursor import PartitionCursor
+from quorumlog.server.broker.following.ports import Partitions
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.response_memory import CallHold, Hold, Purpose
+from quorumlog.server.broker.translation import NO_METHODS
+from quorumlog.server.partition.selections import Selections
 from quorumlog.types import Buffer
 
 MAX_SELECTORS: Final = 100_000

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
+from quorumlog._base.runtime.turn_cache import TurnCache
+from quorumlog._base.runtime.varints import Encodings, varint
 from quorumlog.api.reading.fetch_message import FetchMessage, encode_response
-from quorumlog.broker.following.ports import Partitions
-from quorumlog.broker.following.tails import Encoder, Reader, Tail
-from quorumlog.broker.response_memory import Hold
-from quorumlog.partition.values import Fetch
-from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.runtime.varints import Encodings, varint
+from quorumlog.server.broker.following.ports import Partitions
+from quorumlog.server.broker.following.tails import Encoder, Reader, Tail
+from quorumlog.server.broker.response_memory import Hold
+from quorumlog.server.partition.values import Fetch
 
 PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6

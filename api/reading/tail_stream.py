@@ -13,26 +13,26 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
-from quorumlog.access.quotas.rates import Rates
+from quorumlog._base.runtime.scheduler import CLIENT, Work, defer
+from quorumlog._base.runtime.tasks import Wakeup, start_task
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.api.reading.tail_encoder import Response, TailEncoder, TailMessage
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.serving.request_reader import RequestReader
-from quorumlog.broker.following.ports import Partitions
-from quorumlog.broker.following.tails import Ids, SharedTails, Source, Tail
-from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import (
+from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.quotas.rates import Rates
+from quorumlog.server.broker.following.ports import Partitions
+from quorumlog.server.broker.following.tails import Ids, SharedTails, Source, Tail
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.response_memory import (
     SMALL_BYTES,
     UNCOUNTED_BYTES,
     CallHold,
 )
-from quorumlog.errors import InvalidArgument, QuorumlogError
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.scheduler import CLIENT, Work, defer
-from quorumlog.runtime.tasks import Wakeup, start_task
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024

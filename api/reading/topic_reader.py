@@ -11,24 +11,24 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.scheduler import CLIENT, Work, defer
+from quorumlog._base.runtime.tasks import Tasks, Wakeup
 from quorumlog.api.reading.plain_records import PlainRecords, held_slices, take_records
-from quorumlog.broker.following.cursor import PartitionCursor
-from quorumlog.broker.following.ports import Leaders, Partitions
-from quorumlog.broker.following.tails import Ids, SharedTails, Source, Tail
-from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import (
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.page_slices import PageSlice
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.wire_errors import in_partition
+from quorumlog.server.broker.following.cursor import PartitionCursor
+from quorumlog.server.broker.following.ports import Leaders, Partitions
+from quorumlog.server.broker.following.tails import Ids, SharedTails, Source, Tail
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.response_memory import (
     SMALL_BYTES,
     UNCOUNTED_BYTES,
     CallHold,
     Hold,
 )
-from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.page_slices import PageSlice
-from quorumlog.partition.values import Latest, Start
-from quorumlog.protocol.topic_id import TopicId
-from quorumlog.protocol.wire_errors import in_partition
-from quorumlog.runtime.scheduler import CLIENT, Work, defer
-from quorumlog.runtime.tasks import Tasks, Wakeup
+from quorumlog.server.partition.values import Latest, Start
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
 """Approximate size of the data that is read ahead for one call, for all partitions together."""

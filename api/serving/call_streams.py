@@ -9,8 +9,8 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from time import perf_counter
 from typing import TypeVar
 
-from quorumlog.access.callers import Caller
-from quorumlog.runtime.metrics import Histogram
+from quorumlog._base.runtime.metrics import Histogram
+from quorumlog.server.access.callers import Caller
 
 Q = TypeVar("Q")
 R = TypeVar("R")

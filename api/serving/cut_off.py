@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from quorumlog.access.callers import RELAYED_FOR
+from quorumlog._shared.net.accepted_sockets import AcceptedSockets
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.grpc_relay import TargetUnreachable
 from quorumlog.api.serving.methods import Method
 from quorumlog.errors import OutcomeUnknown, Overloaded, Unavailable
-from quorumlog.net.accepted_sockets import AcceptedSockets
+from quorumlog.server.access.callers import RELAYED_FOR
 
 CLOSE_AFTER_S: Final = 1.0
 """The status of the call leaves first, and no client has to reconnect more often."""

@@ -19,7 +19,11 @@ from urllib.parse import unquote
 
 import grpc
 
-from quorumlog.access.callers import (
+from quorumlog._shared.net.accepted_sockets import AcceptedSockets
+from quorumlog._shared.net.tls.settings import NODE_NAME
+from quorumlog._shared.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
+from quorumlog.errors import Unauthenticated
+from quorumlog.server.access.callers import (
     FORWARDED,
     ON_BEHALF,
     PASSWORD_NAME,
@@ -29,11 +33,7 @@ from quorumlog.access.callers import (
     Credentials,
     NodeTokens,
 )
-from quorumlog.access.gate import Gate
-from quorumlog.errors import Unauthenticated
-from quorumlog.net.accepted_sockets import AcceptedSockets
-from quorumlog.net.tls.settings import NODE_NAME
-from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
+from quorumlog.server.access.gate import Gate
 
 CALL_DETAILS: Final[ContextVar[Any]] = ContextVar("call_details", default=None)
 """What gRPC has passed to find the handler, in the task of the call. Decoding its metadata again

@@ -16,23 +16,23 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.access.call_rules import rule_of
-from quorumlog.access.checked_call import CheckedCall
-from quorumlog.access.gate import Gate
+from quorumlog._base.runtime.scheduler import CLIENT
+from quorumlog._shared.net.accepted_sockets import AcceptedSockets
+from quorumlog._shared.net.channels import TARGET_KEY, reader_of
+from quorumlog._shared.net.rpc_status import status_of
+from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
+from quorumlog._shared.net.tcp_streams.switching import SwitchingStream
 from quorumlog.api.serving.cut_off import StrandedClients
 from quorumlog.api.serving.duplex import AwaitedMessages, Messages
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
 from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
 from quorumlog.api.serving.methods import Method, MethodTable
-from quorumlog.broker.response_memory import UNCOUNTED_BYTES
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
-from quorumlog.net.accepted_sockets import AcceptedSockets
-from quorumlog.net.channels import TARGET_KEY, reader_of
-from quorumlog.net.rpc_status import status_of
-from quorumlog.net.tcp_streams.handshake import METADATA_KEY
-from quorumlog.net.tcp_streams.listener import StreamListener
-from quorumlog.net.tcp_streams.switching import SwitchingStream
-from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.server.access.call_rules import rule_of
+from quorumlog.server.access.checked_call import CheckedCall
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.response_memory import UNCOUNTED_BYTES
 
 BULK_METHODS: Final = (
     "/quorumlog.v1.Records/Append",

@@ -12,21 +12,27 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.access.callers import RELAYED_FOR, NodeTokens
+from quorumlog._base.runtime.scheduler import CLIENT
+from quorumlog._base.runtime.tasks import gather, is_being_cancelled, start_task
+from quorumlog._shared.net.channels import RELAY_OPTIONS, NodeChannel, reader_of
+from quorumlog._shared.net.rpc_status import NOT_RELAYED, TrailingMetadata, is_not_connected
+from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.methods import Method
 from quorumlog.api.serving.relay_budget import RelayBudget
-from quorumlog.broker.response_memory import STALL_S, CallHold, Hold, ResponseMemory, Transfer
 from quorumlog.errors import Overloaded
-from quorumlog.metadata.state import MetadataState
-from quorumlog.net.channels import RELAY_OPTIONS, NodeChannel, reader_of
-from quorumlog.net.rpc_status import NOT_RELAYED, TrailingMetadata, is_not_connected
-from quorumlog.net.tcp_streams.handshake import METADATA_KEY
-from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.wire_errors import clip
-from quorumlog.runtime.scheduler import CLIENT
-from quorumlog.runtime.tasks import gather, is_being_cancelled, start_task
+from quorumlog.server.access.callers import RELAYED_FOR, NodeTokens
+from quorumlog.server.broker.response_memory import (
+    STALL_S,
+    CallHold,
+    Hold,
+    ResponseMemory,
+    Transfer,
+)
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import NodeId
 
 _FIRST_RELEASE: Final = (0, 6)

@@ -11,12 +11,12 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
-from quorumlog.broker.response_memory import CallHold, Hold, Purpose, ResponseMemory
+from quorumlog._base.runtime.scheduler import CLIENT
 from quorumlog.errors import Overloaded
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.response_memory import CallHold, Hold, Purpose, ResponseMemory
 
 _PUSH_WAIT_S: Final = 1.0
 """A stream that its client reopens waits at most this long for memory."""

@@ -29,21 +29,21 @@ from google.protobuf.descriptor import Descriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.access.call_rules import Callers, rule_of
-from quorumlog.access.callers import Caller
-from quorumlog.access.checked_call import CANCELLED, CheckedCall, reason_of
-from quorumlog.access.gate import Gate
-from quorumlog.access.quotas.connections import Peer
-from quorumlog.access.quotas.tenants import Tenants
+from quorumlog._base.runtime.admission import MAX_WAIT_S, AdmissionControl, Ticket
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
 from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
-from quorumlog.broker.response_memory import CallHold, ResponseMemory, Transfer
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange, QuorumlogError, UnknownTopic
-from quorumlog.runtime.admission import MAX_WAIT_S, AdmissionControl, Ticket
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.server.access.call_rules import Callers, rule_of
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.checked_call import CANCELLED, CheckedCall, reason_of
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.access.quotas.connections import Peer
+from quorumlog.server.access.quotas.tenants import Tenants
+from quorumlog.server.broker.response_memory import CallHold, ResponseMemory, Transfer
 
 _LOG_INTERVAL_S: Final = 10.0
 _MAX_OPEN_REQUEST_BYTES: Final = 300 * 1024

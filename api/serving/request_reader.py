@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 
-from quorumlog.runtime.tasks import Wakeup, start_task
+from quorumlog._base.runtime.tasks import Wakeup, start_task
 
 
 class RequestReader:

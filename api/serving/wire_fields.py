@@ -7,8 +7,8 @@ the *wire type*, which tells how the length of the value is found.
 from collections.abc import Iterator
 from typing import Final
 
+from quorumlog._base.runtime.varints import read_varint
 from quorumlog.errors import InvalidArgument
-from quorumlog.runtime.varints import read_varint
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
 _ENDLESS: Final = "a request has a number that does not end"

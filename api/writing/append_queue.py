@@ -3,11 +3,11 @@
 import asyncio
 from typing import Final
 
-from quorumlog.broker.leader_relay import LeaderRelay
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.log.format.batch import Draft
-from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.partition.values import ProduceAck
 
 _BATCH_BYTES: Final = 1024 * 1024
 """Maximum size of a batch, unless a single record is larger."""

@@ -13,14 +13,14 @@ from operator import itemgetter
 from time import perf_counter
 from typing import Final, Generic, TypeVar
 
+from quorumlog._base.runtime.metrics import Histogram
+from quorumlog._base.runtime.tasks import Wakeup
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.serving.request_reader import RequestReader
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
-from quorumlog.partition.values import ProduceAck
 from quorumlog.replication.batch_memory import SMALL_BYTES
-from quorumlog.runtime.metrics import Histogram
-from quorumlog.runtime.tasks import Wakeup
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.partition.values import ProduceAck
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 Request = TypeVar("Request")

@@ -10,22 +10,22 @@ from operator import attrgetter
 from time import perf_counter
 from typing import Final
 
-from quorumlog.access.call_rules import produce_cost
-from quorumlog.access.checked_call import CheckedCall
-from quorumlog.access.quotas.rates import Rates, Turn
+from quorumlog._base.runtime.admission import Ticket
+from quorumlog._base.runtime.metrics import RequestMetrics
+from quorumlog._base.runtime.scheduler import Work, defer
 from quorumlog.api.convert import draft_of, error_message
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
 from quorumlog.api.writing.produce_request import bad_pack
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE
 from quorumlog.log.format.compression import stated_size
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.admission import Ticket
-from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.server.access.call_rules import produce_cost
+from quorumlog.server.access.checked_call import CheckedCall
+from quorumlog.server.access.quotas.rates import Rates, Turn
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 METHOD: Final = "/quorumlog.v1.Log/ProduceStream"

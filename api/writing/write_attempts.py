@@ -10,10 +10,10 @@ has the epochs, and ``protocol/doubt.py`` the client's side.
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from quorumlog.broker.broker import Broker
 from quorumlog.errors import NotLeader
-from quorumlog.partition.leader import LedPartition
 from quorumlog.protocol.leader_epochs import RELEASE, Admission
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.partition.leader import LedPartition
 
 R = TypeVar("R")
 

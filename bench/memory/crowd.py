@@ -18,10 +18,10 @@ import grpc
 from google.protobuf.message import Message
 
 from quorumlog import AsyncClient, QuorumlogError
-from quorumlog.net.addresses import parse_address
-from quorumlog.net.tcp_streams.connection import TcpConnection
-from quorumlog.net.tcp_streams.handshake import METADATA_KEY, Offer, connect
-from quorumlog.net.tcp_streams.switching import SWITCH
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog._shared.net.tcp_streams.connection import TcpConnection
+from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY, Offer, connect
+from quorumlog._shared.net.tcp_streams.switching import SWITCH
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 

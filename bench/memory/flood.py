@@ -16,10 +16,10 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from bench.memory.crowd import IMPORTED, PARTITIONS, Target, on_stream_port, open_call
 from quorumlog import AsyncClient, RecordData
+from quorumlog._base.runtime.varints import zigzag
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.log.format.records import encode_body
-from quorumlog.net.addresses import parse_address
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.varints import zigzag
 
 _VALUE: Final = os.urandom(1_000_000)
 

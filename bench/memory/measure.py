@@ -21,7 +21,7 @@ from bench.partitions import process_usage
 from bench.report import Report, render, say
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
-from quorumlog.runtime.system import raise_descriptor_limit
+from quorumlog._base.runtime.system import raise_descriptor_limit
 
 TOTAL_BYTES: Final = 512 * 2**20
 READERS: Final = 1000

@@ -14,7 +14,7 @@ from bench.peers.processes import cpu_s
 from bench.servers import killed_at_the_end
 from bench.speed.loads import NODES, Run
 from examples.local_cluster import LocalCluster
-from quorumlog.runtime.system import environment_without_settings
+from quorumlog._base.runtime.system import environment_without_settings
 
 ROOT: Final = Path(__file__).parents[2]
 _PRODUCT: Final = ("src", "api", "log", "replication", "discovery", "tools")

@@ -8,6 +8,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
+from quorumlog._base.ports import Member
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.intents import Intents
 from quorumlog.discovery.core.members import MemberTable, Peer
@@ -39,7 +40,6 @@ from quorumlog.discovery.wire.serf_codec import decode_serf, decode_state
 from quorumlog.discovery.wire.serf_messages import Intent, KeyAnswer, Query, SerfMessage
 from quorumlog.discovery.wire.tags import encode_tags
 from quorumlog.errors import InvalidArgument
-from quorumlog.ports import Member
 
 MAX_OWN_EVENT_BYTES: Final = 512
 """Limit for name and payload of an event that this node sends, as in Serf."""

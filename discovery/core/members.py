@@ -19,10 +19,10 @@ differ in which one that is, but the members of each table are always compatible
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.core.versions import Versions
 from quorumlog.discovery.wire.messages import Address, Alive, MemberRecord, Status
 from quorumlog.discovery.wire.tags import decode_tags
-from quorumlog.ports import Member, MemberState
 
 _STATES = {
     Status.ALIVE: MemberState.ALIVE,

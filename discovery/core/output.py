@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 from enum import Enum
 
+from quorumlog._base.ports import Member
 from quorumlog.discovery.wire.messages import Address, Ping
 from quorumlog.discovery.wire.serf_messages import Query
 from quorumlog.errors import IncompatibleMember
-from quorumlog.ports import Member
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from quorumlog import Tls
-from quorumlog.net.channels import open_blocking_channel
+from quorumlog._shared.net.channels import open_blocking_channel
 
 _TIMEOUT_S: Final = 1.0
 

@@ -13,8 +13,8 @@ from typing import ClassVar, Final
 
 from examples.local_cluster.health import serves
 from quorumlog import Tls
+from quorumlog._base.runtime.system import environment_without_settings
 from quorumlog.cli.node_command import serve_command
-from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import NodeFailed
 
 STOP_TIMEOUT_S: Final = 30.0

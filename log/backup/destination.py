@@ -17,11 +17,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.log.backup.privacy import keep_private
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.paths import parent_of
-from quorumlog.ports import Disk, Lock
 
 MANIFEST_NAME: Final = "backup.json"
 LOCK_NAME: Final = "backup.lock"

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import ConfigError, KeyMissing, WrongKey
 from quorumlog.log.following.follower import segments_among
 from quorumlog.log.format.batch import HEADER_SIZE, Batch
@@ -21,7 +22,6 @@ from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_before
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
-from quorumlog.ports import Disk
 
 
 class KeyFiles(KeyRing):

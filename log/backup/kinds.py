@@ -8,13 +8,13 @@ import json
 from contextlib import suppress
 from enum import Enum
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.quoting import command_line, shell_word
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.destination import MANIFEST_NAME
-from quorumlog.ports import Disk
 from quorumlog.protocol.directory_address import spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.quoting import command_line, shell_word
-from quorumlog.runtime.durable_files import read_file
 
 
 class BackupKind(Enum):

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.runtime.logger import get_logger
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.types import subclassable
 
 _log = get_logger(__name__)

@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.quoting import command_line
 from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
 from quorumlog.log.backup.left_out import LeftOut, lost_from_backup, warn_of
@@ -22,8 +24,6 @@ from quorumlog.log.journal.beside_node import place_of
 from quorumlog.log.ownership import is_member
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.replica.reader import LogEnd, ReplicaReader
-from quorumlog.ports import Clock, Disk
-from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

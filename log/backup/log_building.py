@@ -12,6 +12,7 @@ replica (``broker/backups/staging.py``), and that of a cluster for the logs that
 from collections.abc import Sequence
 from contextlib import closing
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, Kind
@@ -19,7 +20,6 @@ from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import LogOrigin
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Term
 
 

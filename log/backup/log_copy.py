@@ -27,6 +27,7 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.config import LogConfig
@@ -42,7 +43,6 @@ from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_at_mark, header_before, mark_behind
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term, subclassable
 
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.ports import Disk
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.runtime.logger import get_logger
 
 _DATA_FOLDERS: Final = (GROUPS_NAME, "logs")
 """They have the records of a node, and of the backups of a cluster."""

@@ -10,14 +10,14 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.quoting import command_line
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.format.batch import TRANSACTIONAL, BatchHeader, Kind
 from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, quarantine_name
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import stored_end, stored_headers
-from quorumlog.ports import Disk
-from quorumlog.quoting import command_line
 
 
 def check_unchanged(disk: Disk, directory: str, described: Mapping[str, Any]) -> None:

@@ -5,6 +5,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Closed, DiskFull, InvalidArgument, StorageError
 from quorumlog.log.cleaning.compaction_pass import CompactionContext, OnRemoved, Pass, Totals
 from quorumlog.log.cleaning.compaction_plan import (
@@ -25,7 +26,6 @@ from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.log.segments.disk_errors import is_full, is_interruption, shortage_of
 from quorumlog.log.throttle import Stopped, StopSignal, Throttle
 from quorumlog.log.writing.compacted_file import remove_attempts
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset, subclassable
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._base.ports import Clock
 from quorumlog.errors import Corrupt, InvalidBatch
 from quorumlog.log.cleaning.compaction_plan import (
     NO_HORIZON,
@@ -35,7 +36,6 @@ from quorumlog.log.log import Log
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_files import SegmentChanged
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
-from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 

@@ -26,10 +26,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent
 from quorumlog.protocol.retention import Retention
-from quorumlog.scalars import convert_fields
 from quorumlog.types import Index, Offset, subclassable
 
 if TYPE_CHECKING:

@@ -5,16 +5,16 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.backoff import Backoff
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges
 from quorumlog.log.cleaning.retention import Reason, find_deletable
 from quorumlog.log.log import Log
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
-from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
-from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import Offset, subclassable
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from quorumlog._base.ports import Clock
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent, should_roll
-from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.cleaning.compaction_plan import (
     CleanState,
@@ -29,7 +30,6 @@ from quorumlog.log.segments.sparse_index import Entry
 from quorumlog.log.throttle import Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Index, Offset, Term
 

@@ -10,8 +10,8 @@ Event times need not increase with the offsets.
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 MAX_CONTAINS_BYTES: Final = 1024
 

@@ -22,6 +22,7 @@ from contextlib import contextmanager, suppress
 from threading import RLock
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import (
     Corrupt,
     IndexOutOfRange,
@@ -46,7 +47,6 @@ from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import lone_time_indexes, times_path_of
 from quorumlog.log.segments.segment import Segment
-from quorumlog.ports import Disk
 
 _STEP_BYTES: Final = 512 * 1024
 """The most that one step forward reads, unless a single batch is larger."""

@@ -34,6 +34,8 @@ from contextlib import closing, suppress
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     HEADER_SIZE,
@@ -46,8 +48,6 @@ from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.paths import times_path_of
 from quorumlog.log.segments.segment_files import OpenSegment
 from quorumlog.log.segments.segment_header import HEADER_BYTES
-from quorumlog.ports import Disk
-from quorumlog.runtime.durable_files import read_file
 
 _MAGIC: Final = b"QLT\x01"
 _HEAD: Final = struct.Struct(f"<4s{HEADER_BYTES}sQ{HEADER_SIZE}s")

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.mark import Mark, MarkPages
@@ -9,7 +10,6 @@ from quorumlog.log.segments.scan import Scan, sample_headers
 from quorumlog.log.segments.segment import Segment, first_mark, header_at_mark, mark_behind
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset
 
 

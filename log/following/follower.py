@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -59,7 +60,6 @@ from quorumlog.log.segments.segment_files import (
     unreadable,
 )
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header, read_header
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import os
 from collections.abc import Sequence
 from typing import NoReturn
 
-from quorumlog.ports import Disk, File, Lock, Space
+from quorumlog._base.ports import Disk, File, Lock, Space
 
 
 class ReadOnlyDisk:

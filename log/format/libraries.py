@@ -5,8 +5,8 @@ from functools import cache
 from types import ModuleType
 from typing import Final
 
+from quorumlog._base.runtime.interpreter import is_installed
 from quorumlog.errors import CodecUnavailable
-from quorumlog.runtime.interpreter import is_installed
 from quorumlog.types import COMPRESSION_METHODS
 
 UNCOMPRESSED: Final = 0

@@ -6,8 +6,8 @@
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog._base.runtime.varints import read_varint
 from quorumlog.errors import InvalidBatch
-from quorumlog.runtime.varints import read_varint
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:

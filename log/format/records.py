@@ -26,6 +26,7 @@ from itertools import chain, islice
 from operator import ge
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.varints import read_varint, varint
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
@@ -37,7 +38,6 @@ from quorumlog.log.format.messages import (
     parse_plain,
 )
 from quorumlog.log.format.record_forms import STORED
-from quorumlog.runtime.varints import read_varint, varint
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     Buffer,

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import File
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     ENCRYPTED,
@@ -31,7 +32,6 @@ from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.segment import DATA_START, placeholder_header
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import Entry, SparseIndex
-from quorumlog.ports import File
 from quorumlog.types import Buffer, Index, Offset, Term
 
 

@@ -9,13 +9,13 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import HEADER_SIZE
 from quorumlog.log.holes.finding import Hole, contents_before_mark, with_one_bit_flipped
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
-from quorumlog.ports import Disk, File
 
 _STEPS: Final = [crc32c(bytes([byte])) ^ crc32c(b"\0") for byte in range(256)]
 _BYTE_OF_STEP: Final = {step >> 24: byte for byte, step in enumerate(_STEPS)}

@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 
+from quorumlog._base.ports import File
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.memory.pending import AppendWork
@@ -26,7 +27,6 @@ from quorumlog.log.segments.sparse_index import Entry, SparseIndex
 from quorumlog.log.writing.flusher import Flusher
 from quorumlog.log.writing.segment_maintenance import SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.ports import File
 from quorumlog.types import Buffer
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, MAGIC, decode_header
 from quorumlog.log.holes.finding import with_one_bit_flipped
@@ -31,7 +32,6 @@ from quorumlog.log.segments.segment_header import (
     read_header,
 )
 from quorumlog.log.segments.sparse_index import Seal, decode_seal, read_index
-from quorumlog.ports import Disk
 from quorumlog.types import Index
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from threading import Event
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt
 from quorumlog.log.holes.finding import Hole
 from quorumlog.log.inspection.survey import SafeReader
@@ -22,7 +23,6 @@ from quorumlog.log.segments.segment_header import (
 )
 from quorumlog.log.throttle import Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile, remove_attempts
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index
 
 if TYPE_CHECKING:

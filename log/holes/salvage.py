@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, decode_batches
 from quorumlog.log.holes.finding import Hole, contents_before_mark, examine_stretch
@@ -18,7 +19,6 @@ from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment_header import read_header
-from quorumlog.ports import Disk, File
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:

@@ -4,6 +4,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -35,7 +36,6 @@ from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment_files import SegmentChanged
-from quorumlog.ports import Disk, File
 from quorumlog.types import Record
 
 _READ_BYTES = 1024 * 1024

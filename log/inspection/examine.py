@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, decode_fields
 from quorumlog.log.inspection.batch_check import BatchCheck
@@ -14,7 +15,6 @@ from quorumlog.log.inspection.survey import Hole, SafeReader, follow, survey
 from quorumlog.log.segments.mark import MARKS_START
 from quorumlog.log.segments.scan import end_of_data
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset, Term
 
 

@@ -3,11 +3,11 @@
 import os
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, is_log
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.segments.paths import QUARANTINE_INFIX, parent_of
-from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
 
 MAX_DEPTH: Final = 4

@@ -1,11 +1,11 @@
 """Checks the sparse index next to a segment."""
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.inspection.damage import Flaw, Severity
 from quorumlog.log.inspection.examined import Examined, Task
 from quorumlog.log.segments.index_files import seal_of
 from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.sparse_index import SparseIndex, decode_index, read_index
-from quorumlog.ports import Disk
 
 
 def load_index(disk: Disk, task: Task, result: Examined) -> SparseIndex | None:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.opening.install import DRAFT_NAME, find_damage, install_index_of, is_emptied
@@ -29,7 +30,6 @@ from quorumlog.log.segments.paths import (
 )
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.state_snapshot import snapshot_index_of
-from quorumlog.ports import Disk
 from quorumlog.types import Index
 
 QUARANTINE_PREFIX: Final = "removed-"

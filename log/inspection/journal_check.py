@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError
 from quorumlog.log.format.batch import decode_fields
 from quorumlog.log.inspection.batch_check import BatchCheck
@@ -11,7 +12,6 @@ from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.ports import Disk
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,8 @@ from contextlib import closing
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.following.read_only import ReadOnlyDisk
@@ -34,8 +36,6 @@ from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.paths import KEY_INDEXES, flushes_of, parent_of
-from quorumlog.ports import Disk
-from quorumlog.runtime.system import SystemClock
 
 _MAX_SUSPECTS: Final = 100_000
 """The most keys with a suspect record. Those of further keys count as deleted."""

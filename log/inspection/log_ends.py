@@ -1,11 +1,11 @@
 """Compares the start and the end of a log with what its other files say. Changes nothing."""
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examined import Examined
 from quorumlog.log.lock_signature import names_a_replica
 from quorumlog.log.opening.segment_list import LIST_NAME, load_list
 from quorumlog.log.segments.paths import segment_name
-from quorumlog.ports import Disk
 
 
 class LogEnds:

@@ -4,6 +4,7 @@ from bisect import bisect_left
 from itertools import pairwise
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
@@ -16,7 +17,6 @@ from quorumlog.log.opening.interrupted_operations import indexed_end
 from quorumlog.log.ownership import HARD_STATE_NAME
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.paths import first_index_of, index_path_of
-from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset
 
 OPEN_ATTEMPTS: Final = 5

@@ -1,10 +1,10 @@
 """Checks the files that a replica stores next to its log. Changes nothing."""
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.ports import Disk
 
 
 def check_hard_state(disk: Disk, path: str, attempts: int = 1) -> list[Finding]:

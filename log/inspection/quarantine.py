@@ -10,9 +10,9 @@ import json
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.log.inspection.inventory import quarantine_name
 from quorumlog.log.inspection.survey import SafeReader
-from quorumlog.ports import Disk, File
 
 _COPY_BYTES: Final = 1024 * 1024
 _MANIFEST: Final = "manifest.jsonl"

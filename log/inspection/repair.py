@@ -14,6 +14,7 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import DiskFull, InvariantViolation, LogLocked, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
@@ -59,7 +60,6 @@ from quorumlog.log.segments.paths import compacted_name, first_index_of, index_p
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.log.throttle import Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
-from quorumlog.ports import Clock, Disk
 
 MAX_ROUNDS: Final = 6
 """A repair examines its own result up to this often: first file names, then contents, then

@@ -16,6 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import Closed, ConfigError, Corrupt, LogFenced, StorageError
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
@@ -27,8 +29,6 @@ from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.throttle import MIN_BYTES_S, Stopped, StopSignal, Throttle
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
-from quorumlog.ports import Clock, Disk
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index
 
 _MAX_ATTEMPTS: Final = 4

@@ -21,10 +21,10 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import File
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, MAGIC, Fields, decode_fields
 from quorumlog.log.inspection.damage import ORIGIN, Point
-from quorumlog.ports import File
 from quorumlog.types import Buffer, Index, Offset, Term
 
 MAX_HOLES: Final = 1_000

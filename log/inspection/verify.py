@@ -7,6 +7,7 @@ needs while it serves.
 
 from contextlib import suppress
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity
 from quorumlog.log.inspection.examined import Progress
@@ -20,7 +21,6 @@ from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.mark import MARKS_END
 from quorumlog.log.segments.paths import first_index_of
-from quorumlog.ports import Disk
 
 
 def verify(

@@ -26,9 +26,9 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import Disk
-from quorumlog.runtime.durable_files import read_file
 from quorumlog.types import Index, RaftGroupId, Term
 
 ANCHOR_NAME: Final = "journal.anchor"

@@ -12,12 +12,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import QuorumlogError, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.journal.anchor import ANCHOR_NAME, JournalPaths, load_anchor
 from quorumlog.log.journal.reading import read_journal
 from quorumlog.log.segments.paths import parent_of
-from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 

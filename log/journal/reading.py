@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, IncompleteLog, ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind
 from quorumlog.log.journal.anchor import Anchor, JournalPaths, load_anchor
@@ -19,7 +20,6 @@ from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_before
 from quorumlog.log.segments.segment_header import SegmentHeader, decode_segment_header
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, RaftGroupId, Term
 
 if TYPE_CHECKING:

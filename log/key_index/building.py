@@ -7,6 +7,7 @@ that changes no file would repeat that pass at each opening.
 from contextlib import closing, suppress
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.key_index.files import IndexFiles, new_index
@@ -14,7 +15,6 @@ from quorumlog.log.key_index.store import Conversion, DamagedIndex
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from operator import index
 from typing import TypeVar
 
+from quorumlog._base.scalars import argument, as_bytes
 from quorumlog.errors import ConditionFailed, FailedOffset, InvalidArgument, WrongExpectedOffset
-from quorumlog.scalars import argument, as_bytes
 from quorumlog.types import MAX_VERSION, Expectation, ExpectedVersions, KeySpan, KeyState
 
 T = TypeVar("T")

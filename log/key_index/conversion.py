@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.index import KeyIndex, OlderRecords
@@ -24,7 +25,6 @@ from quorumlog.log.key_index.store import (
 )
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, Offset
 
 T = TypeVar("T")

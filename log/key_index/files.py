@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from contextlib import closing, suppress
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.key_index.index import KeyIndex, OlderRecords
 from quorumlog.log.key_index.store import Conversion, KeyStore, RowBudget
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name, parent_of
-from quorumlog.ports import Disk
 
 
 def open_sqlite(path: str) -> KeyStore:

@@ -36,6 +36,8 @@ from struct import Struct
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import IndexOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.format.indexed import TAG_LABEL, TAGS
@@ -53,8 +55,6 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
-from quorumlog.runtime.logger import get_logger
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import MAX_VERSION, Index, Offset
 
 if TYPE_CHECKING:

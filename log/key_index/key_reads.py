@@ -7,6 +7,7 @@ aggregates, the gateway and the ``read_key`` of logs and clients derive their re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from typing import NamedTuple
 
+from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog.log.key_index.paging import (
     MAX_PAGE_RECORDS,
     KeyCursor,
@@ -16,7 +17,6 @@ from quorumlog.log.key_index.paging import (
     is_consecutive,
 )
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
-from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.types import MAX_VERSION, VersionedRecord
 
 

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.log.key_index.page_read import LongRead, Reading, StartMoved
 from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS
 from quorumlog.log.key_index.queries import (
@@ -25,7 +26,6 @@ from quorumlog.log.key_index.queries import (
 from quorumlog.log.key_index.reading import NO_VERSION, EncodedRecord, PageReader, decoded
 from quorumlog.log.key_index.recent import Committed, RecentKeys
 from quorumlog.log.key_index.store import Entry, Found
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import Offset
 
 _SHORT_CANDIDATES: Final = 128

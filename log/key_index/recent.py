@@ -23,6 +23,7 @@ from itertools import takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex, check_not_compacted
 from quorumlog.log.key_index.queries import Items
@@ -30,7 +31,6 @@ from quorumlog.log.key_index.store import Entry, Found
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.reading.readable import ReadableLog
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
 T = TypeVar("T")

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.key_index.store import (
     ALL_OFFSETS,
@@ -45,7 +46,6 @@ from quorumlog.log.key_index.store import (
     Removals,
 )
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from math import inf
 
+from quorumlog._base.ports import Clock
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import (
@@ -39,7 +40,6 @@ from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Clock
 from quorumlog.types import Index
 
 

@@ -2,10 +2,10 @@
 
 from threading import Lock
 
+from quorumlog._base.ports import Clock
 from quorumlog.errors import Closed, IncompleteLog, InvariantViolation, LogFenced
 from quorumlog.log.config import LogConfig
 from quorumlog.log.memory.layout import Layout
-from quorumlog.ports import Clock
 from quorumlog.types import Index, Offset
 
 

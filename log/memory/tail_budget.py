@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from threading import Lock
 from typing import Final
 
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS
 from quorumlog.log.memory.state import LogState
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS
 
 NODE_BYTES: Final = DEFAULT_BUDGETS.tail_bytes
 """With less, followers and consumers that lag read from the disk sooner."""

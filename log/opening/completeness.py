@@ -26,6 +26,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, IncompleteLog
 from quorumlog.log.lock_signature import names_a_replica
 from quorumlog.log.opening.interrupted_operations import indexed_end
@@ -35,7 +36,6 @@ from quorumlog.log.segments.paths import first_index_of_index, parent_of, segmen
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index
 
 _WALK_BYTES: Final = 64 * 1024

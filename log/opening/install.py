@@ -18,6 +18,7 @@ appended in between.
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.segments.cipher import SegmentCipher
@@ -41,7 +42,6 @@ from quorumlog.log.state_snapshot import (
     snapshot_index_of,
     snapshot_name,
 )
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, Term
 
 DRAFT_NAME: Final = "install.new"

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.index_files import remove_optional_files
@@ -41,7 +42,6 @@ from quorumlog.log.segments.segment import (
 )
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, read_header
 from quorumlog.log.segments.sparse_index import decode_seal, read_index
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index
 
 

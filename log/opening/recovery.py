@@ -17,6 +17,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Clock, Disk, File
 from quorumlog.errors import Corrupt, IncompleteLog, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import HEADER_SIZE, BatchHeader
@@ -52,7 +53,6 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_files import SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Clock, Disk, File
 from quorumlog.types import Index, Offset, subclassable
 
 _REWRITE_BYTES: Final = 1024 * 1024

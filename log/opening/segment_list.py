@@ -28,11 +28,11 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.log.lock_signature import was_open_in_release_0_1
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors, is_interruption
 from quorumlog.log.segments.paths import LIST_NAME
-from quorumlog.ports import Disk
-from quorumlog.runtime.durable_files import read_file
 
 __all__ = ["LIST_NAME", "MIN_LISTED", "Listed", "entries_of", "load_list", "save_list"]
 

@@ -39,6 +39,7 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Readable
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header
 from quorumlog.log.format.indexed import CRC_BITS, ROW_FIELDS, WHOLE_BATCH
@@ -47,7 +48,6 @@ from quorumlog.log.segments.cipher import encrypted_size
 from quorumlog.log.segments.segment import DATA_START, Located
 from quorumlog.log.segments.segment_files import OpenSegment
 from quorumlog.log.segments.segment_header import SegmentHeader
-from quorumlog.ports import Readable
 
 _MAGIC: Final = b"QLX\x01"
 _HEAD: Final = struct.Struct(f"<4sQ{HEADER_SIZE}s")

@@ -12,6 +12,8 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import File, read_each
+from quorumlog._base.runtime.cached_reads import WouldBlock
 from quorumlog.errors import Corrupt, ProtocolError, QuorumlogError, StorageError
 from quorumlog.log.format.batch import (
     ENCRYPTION_OVERHEAD_BYTES,
@@ -32,8 +34,6 @@ from quorumlog.log.reading.reader import batch_of
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.segment import DATA_START, MIN_LOCATED_BYTES, Located, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentFiles
-from quorumlog.ports import File, read_each
-from quorumlog.runtime.cached_reads import WouldBlock
 
 Found = dict[int, EncodedRecord | Batch]
 

@@ -9,6 +9,8 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
+from quorumlog._base.ports import File
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import (
     Corrupt,
     KeyMissing,
@@ -36,8 +38,6 @@ from quorumlog.log.segments.paths import lone_position_files, positions_path_of
 from quorumlog.log.segments.segment import MIN_LOCATED_BYTES, Located, Segment
 from quorumlog.log.segments.segment_files import OpenSegment
 from quorumlog.log.segments.sparse_index import Entry
-from quorumlog.ports import File
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -17,6 +17,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.cached_reads import WouldBlock
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.memory.state import LogState
@@ -26,7 +27,6 @@ from quorumlog.log.segments.cipher import encrypted_size, plain_header
 from quorumlog.log.segments.segment import DATA_START, MIN_LOCATED_BYTES, header_before
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.types import Buffer, Index, Offset, Term
 
 if TYPE_CHECKING:

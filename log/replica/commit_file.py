@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.ports import Disk
 from quorumlog.types import Index, RaftGroupId, Term
 
 _MAGIC: Final = b"QLK"

@@ -7,6 +7,7 @@ the replica stay in memory until its segment has them.
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, ProtocolError, UnusableDirectory
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch, Kind
@@ -21,7 +22,6 @@ from quorumlog.log.journal.entries import entries_of
 from quorumlog.log.journal.reading import check_journal, has_journal
 from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.log.segments.mark import Mark
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, RaftGroupId, Term
 
 if TYPE_CHECKING:

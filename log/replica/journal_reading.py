@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import ConfigError, KeyMissing, WrongKey
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.journal.anchor import JournalPaths, load_anchor
 from quorumlog.log.journal.beside_node import is_running, journaled_batches, retry_while_changing
 from quorumlog.log.journal.reading import JournalEnd, check_journal, has_journal
-from quorumlog.ports import Disk
 from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt, IncompleteLog, IndexOutOfRange
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
@@ -35,7 +36,6 @@ from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
 from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit
 from quorumlog.log.replica.single_node import is_single_node
 from quorumlog.log.replica.stored import stored_end, stored_headers
-from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 _MAY_CHANGE_MEMBERS: Final = (Kind.CONFIG, Kind.GAP)

@@ -8,15 +8,15 @@ import json
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.replica.stored import stored_headers
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.runtime.durable_files import read_file
 from quorumlog.types import METADATA_GROUP, Index
 
 _ANY_INDEX: Final = (1 << 64) - 1

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import segments_among
@@ -15,7 +16,6 @@ from quorumlog.log.segments.mark import MARKS_START, Mark, MarkPages
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index
 
 _CHUNK_BYTES: Final = 64 * 1024

@@ -2,8 +2,8 @@
 
 import errno
 
+from quorumlog._base.signal_handlers import is_from_handler
 from quorumlog.errors import Corrupt, DiskFull, StorageError
-from quorumlog.signal_handlers import is_from_handler
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)

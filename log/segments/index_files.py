@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import index_path_of, positions_path_of, times_path_of
@@ -11,7 +12,6 @@ from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index, read_index
-from quorumlog.ports import Disk, File
 
 _REBUILD_CHUNK_BYTES: Final = 64 * 1024
 

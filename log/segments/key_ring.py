@@ -28,10 +28,10 @@ from datetime import date
 from types import MappingProxyType
 from typing import Final
 
+from quorumlog._base.quoting import command_line, shell_word
+from quorumlog._base.runtime.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
 from quorumlog.errors import ConfigError
 from quorumlog.log.segments.segment_header import MAX_KEY_ID_BYTES
-from quorumlog.quoting import command_line, shell_word
-from quorumlog.runtime.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
 
 KEY_BYTES: Final = 32
 MAX_FILE_BYTES: Final = 1024 * 1024

@@ -28,8 +28,8 @@ from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Final
 
+from quorumlog._base.ports import File, Readable
 from quorumlog.log.segments.slots import SlotPair
-from quorumlog.ports import File, Readable
 from quorumlog.types import Index, Offset, Term
 
 _MAGIC = b"QLM\x01"

@@ -5,6 +5,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import File, Readable
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     ENCRYPTED,
@@ -19,7 +20,6 @@ from quorumlog.log.format.batch import (
     header_of,
 )
 from quorumlog.log.format.loops import runs
-from quorumlog.ports import File, Readable
 from quorumlog.types import Buffer
 
 _EXTENT: Final = struct.Struct("<I4xII16xQ")

@@ -16,13 +16,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.mark import MARKS_END, Mark, MarkPages
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term
 
 DATA_START: Final = MARKS_END

@@ -10,6 +10,7 @@ from threading import RLock
 from types import TracebackType
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, DiskFull, StorageError
 from quorumlog.log.format.batch import HEADER_SIZE, BatchHeader
 from quorumlog.log.segments.cipher import SegmentCipher
@@ -34,7 +35,6 @@ from quorumlog.log.segments.scan import header_at
 from quorumlog.log.segments.segment import DATA_START, Segment, header_before
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import Entry, Seal, SparseIndex
-from quorumlog.ports import Disk, File
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

@@ -25,8 +25,8 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt
-from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset, Term
 
 _MAGIC = b"QLS\x01"

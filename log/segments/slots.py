@@ -26,7 +26,7 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.ports import File, Readable
+from quorumlog._base.ports import File, Readable
 
 SLOT_STRIDE: Final = 4096
 """Distance between two slots: the largest unit that a disk writes at once."""

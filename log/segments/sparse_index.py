@@ -32,8 +32,8 @@ from dataclasses import dataclass
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import File
 from quorumlog.log.format.batch import BatchHeader
-from quorumlog.ports import File
 from quorumlog.types import Buffer
 
 _MAGIC = b"QLI\x01"

@@ -8,6 +8,7 @@ sync the file and the directory, write the header, sync the file.
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.mark import Mark, MarkPages
@@ -15,7 +16,6 @@ from quorumlog.log.segments.paths import compacted_name, compacted_range_of
 from quorumlog.log.segments.segment import DATA_START, reserve_segment
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.throttle import Throttle
-from quorumlog.ports import Disk
 from quorumlog.types import Buffer, Index
 
 _BUFFER_BYTES: Final = 1024 * 1024

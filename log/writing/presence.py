@@ -13,14 +13,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.cached_reads import WouldBlock, cached
 from quorumlog.errors import IncompleteLog
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.ports import Disk
-from quorumlog.runtime.cached_reads import WouldBlock, cached
 
 CHECK_INTERVAL_S: Final = 1.0
 SEALED_INTERVAL_S: Final = 30.0
@@ -131,7 +131,7 @@ class Presence:
         self._files.forget(self._writer.path)
         self.put_back_count += 1
         # Not at the top, because an embedded log starts faster without `logging`.
-        from quorumlog.runtime.logger import get_logger
+        from quorumlog._base.runtime.logger import get_logger
 
         get_logger("quorumlog.log").error("deleted_segment_put_back", file=self._writer.path)
         return True

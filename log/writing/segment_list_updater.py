@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.opening.segment_list import (
     MIN_LISTED,
@@ -14,7 +15,6 @@ from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.writing.segment_maintenance import SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.ports import Disk
 
 SEGMENTS_BETWEEN: Final = 64
 """The list is written again after this many new segments. After a crash, an open has to read the

@@ -7,6 +7,7 @@ from itertools import pairwise
 from threading import Lock
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import Corrupt, DiskFull, IncompleteLog, StorageError
 from quorumlog.log.format.batch import HEADER_SIZE
 from quorumlog.log.memory.state import LogState
@@ -20,7 +21,6 @@ from quorumlog.log.segments.scan import header_at
 from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset
 
 _FEW_SEGMENTS: Final = 32

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
@@ -54,7 +55,6 @@ from quorumlog.log.segments.segment import (
 )
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.ports import Disk, File
 from quorumlog.types import Buffer, Index, Offset
 
 _MAX_STEP_BYTES: Final = 16 * 1024 * 1024

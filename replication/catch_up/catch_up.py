@@ -6,10 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from quorumlog._base.ports import Clock, Disk, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import ProtocolError
 from quorumlog.log.repair_command import LAST_RESORT, repair_command
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.feeder import Feeder
 from quorumlog.replication.catch_up.messages import (
     CatchUpMessage,
@@ -24,8 +26,6 @@ from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:

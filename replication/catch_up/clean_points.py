@@ -34,11 +34,11 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Buffer, Index, NodeId, Offset, RaftGroupId
 
 if TYPE_CHECKING:

@@ -4,14 +4,14 @@ import asyncio
 from functools import partial
 from typing import Final
 
+from quorumlog._base.runtime.scheduler import Work, defer
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, Unavailable
 from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.log.log import Log
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
-from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId, Term
 
 MAX_READ_BYTES: Final = 64 * 1024

@@ -32,9 +32,9 @@ only these voters acknowledged may be lost, and no replica assumes otherwise.
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.replication.catch_up.messages import EndAnswer, EndQuestion
 from quorumlog.replication.catch_up.owner import Owner
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, Term
 
 RETRY_S: Final = 0.5

@@ -20,9 +20,9 @@ configuration after S that contains R. Then:
 
 from collections.abc import Callable
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.replication.catch_up.messages import EndAnswer
 from quorumlog.replication.catch_up.owner import Owner
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId
 
 _log = get_logger(__name__)

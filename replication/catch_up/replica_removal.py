@@ -8,8 +8,8 @@ The rest is renamed to ``<group>.left`` and deleted.
 
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
-from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import (
     MARKER_NAME,
     ResyncMarker,

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import VOTE_LOST, HardState, HardStateFile
 from quorumlog.log.opening.install import install_index_of
@@ -40,7 +41,6 @@ from quorumlog.log.repair_command import repair_command
 from quorumlog.log.segments.paths import QUARANTINE_INFIX, first_indexes_of, parent_of, segment_name
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import decode_segment_header
-from quorumlog.ports import Disk
 from quorumlog.types import Index, Term
 
 if TYPE_CHECKING:

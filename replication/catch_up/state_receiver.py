@@ -5,15 +5,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from quorumlog._base.ports import Disk, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import QuorumlogError, StorageError
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import DRAFT_NAME
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, read_snapshot
-from quorumlog.ports import Disk, Executor
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId
 from quorumlog.replication.preloading import load_term
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)

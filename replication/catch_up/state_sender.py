@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import StorageError
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.replication.catch_up.messages import (
@@ -14,7 +15,6 @@ from quorumlog.replication.catch_up.messages import (
     StateChunk,
     StateId,
 )
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId, Term
 
 RETRY_S: Final = 1.0

@@ -18,12 +18,12 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import MAX_GAP, Draft, Kind, gap_batch
 from quorumlog.log.hard_state import HardState
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.generations import Generation, Loss
 from quorumlog.replication.catch_up.resync import quarantined_directories, remove_marker
 from quorumlog.replication.core.members import Members

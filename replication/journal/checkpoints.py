@@ -13,12 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import InvariantViolation, StorageError
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.space_reserve import SpaceReserve
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, RaftGroupId
 
 _PAUSE_S: Final = 0.005

@@ -22,6 +22,9 @@ from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import replace_file
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation, StorageError
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.format.batch import Batch, Draft, Kind
@@ -32,7 +35,6 @@ from quorumlog.log.journal.reading import has_journal, read_journal
 from quorumlog.log.log import Log
 from quorumlog.log.repair_command import repair_command
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
-from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (
     HARD_STATE_NAME,
@@ -47,8 +49,6 @@ from quorumlog.replication.catch_up.resync import (
 )
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.config import MAX_WRITE_BYTES, JournalConfig
-from quorumlog.runtime.durable_files import replace_file
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 
 if TYPE_CHECKING:

@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from quorumlog._base.ports import Clock, Executor
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.journal.entries import draft_of
 from quorumlog.log.log import Flushed, Log
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.journal.checkpoints import Checkpointer
 from quorumlog.replication.journal.config import MAX_WRITE_BYTES
@@ -30,7 +31,6 @@ from quorumlog.replication.persister import Persister
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import METADATA_GROUP, Offset, RaftGroupId
 
 

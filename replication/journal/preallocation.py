@@ -9,9 +9,9 @@ it, the space is free for the replay.
 import asyncio
 from functools import partial
 
+from quorumlog._base.ports import Executor
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.log.writing.deferral import Deferral
-from quorumlog.ports import Executor
-from quorumlog.runtime.tasks import as_future
 
 
 class Preallocator:

@@ -17,6 +17,8 @@ from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import replace_file
 from quorumlog.errors import Corrupt, LogLocked, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
@@ -34,12 +36,10 @@ from quorumlog.log.journal.entries import continuation
 from quorumlog.log.log import Log
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.paths import first_indexes_of
-from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.resync import MARKER_NAME
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.files import LOSS_ACCEPTED, JournalFiles, marker_of_loss
 from quorumlog.replication.journal.salvage import readable_batches
-from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 if TYPE_CHECKING:

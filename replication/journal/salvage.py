@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import ProtocolError, UnusableDirectory
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.journal.entries import Entry, entries_of
-from quorumlog.ports import Disk
 from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:

@@ -6,6 +6,9 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.errors import ProtocolError, Unavailable
 from quorumlog.log.format.batch import BatchHeader, Kind
 from quorumlog.log.inspection.damage import Point
@@ -35,9 +38,6 @@ from quorumlog.replication.quarantine.lineage import (
 from quorumlog.replication.quarantine.segments import Contents, Place
 from quorumlog.replication.quarantine.verdict import Committed, Rules, Verdict, can_judge, judge
 from quorumlog.replication.quarantine.witness import committed_in
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 
 if TYPE_CHECKING:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.segments.paths import (
@@ -15,7 +16,6 @@ from quorumlog.log.segments.paths import (
     segment_name,
 )
 from quorumlog.log.state_snapshot import snapshot_index_of
-from quorumlog.ports import Disk
 from quorumlog.types import Index, RaftGroupId
 
 _DIGITS: Final = len(segment_name(0)) - len(SEGMENT_SUFFIX)

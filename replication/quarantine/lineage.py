@@ -12,15 +12,15 @@ from contextlib import suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.ports import Disk
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.quarantine.folders import Folder, list_folder
 from quorumlog.replication.quarantine.segments import plain_batches, read_contents
-from quorumlog.runtime.durable_files import read_file, replace_file
 from quorumlog.types import NodeId, RaftGroupId
 
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import ConfigError, InvariantViolation, QuorumlogError, StorageError
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.quarantine.folders import Folder, Source, find_folders
 from quorumlog.replication.quarantine.groups import Groups
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:

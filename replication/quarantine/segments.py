@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, Batch, BatchHeader
 from quorumlog.log.inspection.damage import Point
 from quorumlog.log.inspection.examine import first_point
@@ -17,7 +18,6 @@ from quorumlog.log.segments.paths import parent_of, segment_name
 from quorumlog.log.segments.scan import end_of_data, walk_headers
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import SegmentHeader
-from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:

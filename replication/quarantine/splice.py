@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.inspection.damage import Point
@@ -19,7 +20,6 @@ from quorumlog.log.inspection.survey import Run
 from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import load_newest, save_snapshot
-from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.generations import first_index_in
 from quorumlog.replication.catch_up.resync import MARKER_NAME
 from quorumlog.replication.quarantine.folders import Folder, Source, list_folder

@@ -4,14 +4,14 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.scheduler import Work
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.inspection.damage import Point
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
-from quorumlog.ports import Disk
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.quarantine.verdict import Committed
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.scheduler import Work
 
 _READ_BYTES: Final = 512 * 1024
 

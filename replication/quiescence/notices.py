@@ -25,12 +25,12 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import ProtocolError
 from quorumlog.replication.quiescence.heartbeat import MAX_ENTRIES, NOTICE_GROUP
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Buffer, Index, NodeId, RaftGroupId, Term
 
 _log = get_logger(__name__)

@@ -17,8 +17,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.idleness import Idleness
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import Clock
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.leadership import Responses
 from quorumlog.replication.core.ready import Event, MembersChanged, Unquiesced
@@ -30,8 +32,6 @@ from quorumlog.replication.quiescence.round_trips import RoundTrips
 from quorumlog.replication.readiness import NodeReadiness
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.idleness import Idleness
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 _log = get_logger(__name__)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.format.batch import join_batches
 from quorumlog.log.holes.patcher import Changing
@@ -13,7 +14,6 @@ from quorumlog.log.holes.salvage import salvage, stored_batches
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import Unreadable
 from quorumlog.log.segments.paths import QUARANTINE_INFIX
-from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import OUTDATED, quarantined_directories, read_marker
 from quorumlog.replication.quarantine.folders import Folder, Source
 from quorumlog.replication.quarantine.lineage import OF_THE_GROUP, find_lineage

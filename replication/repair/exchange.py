@@ -8,10 +8,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.disk_reads import DiskReads
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.scheduler import Work, defer
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.errors import ProtocolError, QuorumlogError, StorageError
 from quorumlog.log.format.batch import decode_batches, join_batches, size_of
 from quorumlog.log.holes.patcher import Changing
-from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
 from quorumlog.replication.catch_up.messages import (
     BatchAnswer,
@@ -30,10 +34,6 @@ from quorumlog.replication.repair.messages import (
 )
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
-from quorumlog.runtime.disk_reads import DiskReads
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 MAX_ANSWERS: Final = 16

@@ -5,8 +5,8 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
 
 STALL_TIMEOUTS: Final = 2
 ABSTENTION_TIMEOUTS: Final = 6

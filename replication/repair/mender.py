@@ -7,6 +7,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import (
     Closed,
     Corrupt,
@@ -27,8 +29,6 @@ from quorumlog.replication.repair.segment_repair import Outcome, Rewrite, Segmen
 from quorumlog.replication.repair.surroundings import Surroundings
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import RaftGroupId
 
 _POLL_S: Final = 0.05

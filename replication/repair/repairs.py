@@ -6,14 +6,14 @@ from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.errors import InvalidArgument
 from quorumlog.replication.repair.damage import Damage, Repair
 from quorumlog.replication.repair.mender import Mender
 from quorumlog.replication.repair.surroundings import Surroundings
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import NodeId, RaftGroupId
 
 MAX_AT_ONCE: Final = 4

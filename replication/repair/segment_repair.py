@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, TypeVar
 
+from quorumlog._base.runtime.scheduler import Work
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.format.batch import HEADER_SIZE, Kind
 from quorumlog.log.holes.filling import Filling, Part
@@ -34,7 +35,6 @@ from quorumlog.replication.repair.gathering import (
 from quorumlog.replication.repair.surroundings import Surroundings
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
-from quorumlog.runtime.scheduler import Work
 from quorumlog.types import NodeId, Term
 
 T = TypeVar("T")

@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from quorumlog._base.ports import Clock, Disk, Executor
+from quorumlog._base.runtime.disk_reads import DiskReads
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import Batch
-from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.repair.exchange import Exchange
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.types import NodeId, RaftGroupId
 
 

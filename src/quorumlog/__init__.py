@@ -27,7 +27,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from quorumlog._moved import MovedModules
+from quorumlog._released.import_paths import MovedModules
 from quorumlog.errors import (
     AddressInUse,
     AssignmentLost,
@@ -124,6 +124,12 @@ from quorumlog.types import (
 
 # To make a name public, import it here, and add it to docs/reference/python-api.md.
 if TYPE_CHECKING:
+    from quorumlog._shared.handlers.failures import RetryLater
+    from quorumlog._shared.net.tls.settings import Tls
+    from quorumlog._shared.permissions.answers import Decision, Identity, PermissionsInfo
+    from quorumlog._shared.permissions.rules import Rule
+    from quorumlog._shared.permissions.subjects import SubjectRule
+    from quorumlog._shared.permissions.tokens import Token
     from quorumlog.backups import back_up_node, restore_node
     from quorumlog.backups.copying import NodeBackup
     from quorumlog.backups.log_import import ImportedLogs, ImportedTopic, import_logs
@@ -200,7 +206,6 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
-    from quorumlog.handlers.failures import RetryLater
     from quorumlog.local.connect import connect, connect_async
     from quorumlog.log.backup.left_out import LeftOut
     from quorumlog.log.backup.log_copy import CopiedLog
@@ -211,13 +216,6 @@ if TYPE_CHECKING:
     from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
     from quorumlog.log.opening.recovery import RecoveryReport
     from quorumlog.log.segments.key_ring import KeyRing
-    from quorumlog.net.tls.settings import Tls
-    from quorumlog.node.config import NodeConfig
-    from quorumlog.node.node import Node
-    from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
-    from quorumlog.permissions.rules import Rule
-    from quorumlog.permissions.subjects import SubjectRule
-    from quorumlog.permissions.tokens import Token
     from quorumlog.protocol.job_headers import deliver_after, deliver_at
     from quorumlog.protocol.restore_info import RestoreInfo
     from quorumlog.protocol.retention import Retention
@@ -226,13 +224,15 @@ if TYPE_CHECKING:
     from quorumlog.replicated.in_memory import InMemoryGroup
     from quorumlog.replicated.machine import Command, Group, Machine
     from quorumlog.replicated.replicated import Replicated
+    from quorumlog.server.node.config import NodeConfig
+    from quorumlog.server.node.node import Node
     from quorumlog.types import KeyState
 
 __version__ = "0.8.0"
 
 sys.meta_path.append(MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.
-import_module("quorumlog.runtime.program_end")
+import_module("quorumlog._base.runtime.program_end")
 
 
 if not TYPE_CHECKING:  # so that editors and type checkers report a misspelled name
@@ -504,7 +504,7 @@ _LAZY = {
     "Consumer": "quorumlog.client.consuming.consumer",
     "CopiedLog": "quorumlog.log.backup.log_copy",
     "DeadLetter": "quorumlog.client.groups.models",
-    "Decision": "quorumlog.permissions.answers",
+    "Decision": "quorumlog._shared.permissions.answers",
     "EmbeddedLog": "quorumlog.embedded",
     "EventStore": "quorumlog.eventstore.store",
     "Finding": "quorumlog.log.inspection.damage",
@@ -515,7 +515,7 @@ _LAZY = {
     "GroupInfo": "quorumlog.client.groups.models",
     "GroupMember": "quorumlog.client.groups.models",
     "GroupPartition": "quorumlog.client.groups.models",
-    "Identity": "quorumlog.permissions.answers",
+    "Identity": "quorumlog._shared.permissions.answers",
     "ImportedLogs": "quorumlog.backups.log_import",
     "ImportedTopic": "quorumlog.backups.log_import",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
@@ -528,14 +528,14 @@ _LAZY = {
     "Machine": "quorumlog.replicated.machine",
     "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
     "MoveInfo": "quorumlog.client.admin.models",
-    "Node": "quorumlog.node.node",
+    "Node": "quorumlog.server.node.node",
     "NodeBackup": "quorumlog.backups.copying",
-    "NodeConfig": "quorumlog.node.config",
+    "NodeConfig": "quorumlog.server.node.config",
     "NodeInfo": "quorumlog.client.admin.models",
     "OffsetRange": "quorumlog.client.models",
     "OpenTransactionInfo": "quorumlog.client.models",
     "PartitionInfo": "quorumlog.client.models",
-    "PermissionsInfo": "quorumlog.permissions.answers",
+    "PermissionsInfo": "quorumlog._shared.permissions.answers",
     "ProblemInfo": "quorumlog.client.admin.models",
     "Producer": "quorumlog.client.producing.producer",
     "Queue": "quorumlog.client.groups.queue",
@@ -552,15 +552,15 @@ _LAZY = {
     "RestoreInfo": "quorumlog.protocol.restore_info",
     "RestoredNode": "quorumlog.backups.restore",
     "Retention": "quorumlog.protocol.retention",
-    "RetryLater": "quorumlog.handlers.failures",
-    "Rule": "quorumlog.permissions.rules",
+    "RetryLater": "quorumlog._shared.handlers.failures",
+    "Rule": "quorumlog._shared.permissions.rules",
     "RunMetadata": "quorumlog.client.models",
     "SendSummary": "quorumlog.client.models",
     "Severity": "quorumlog.log.inspection.damage",
     "Span": "quorumlog.log.inspection.damage",
     "StopInfo": "quorumlog.client.admin.models",
     "StuckRecord": "quorumlog.client.groups.models",
-    "SubjectRule": "quorumlog.permissions.subjects",
+    "SubjectRule": "quorumlog._shared.permissions.subjects",
     "SubmittedRun": "quorumlog.client.producing.producer",
     "SyncConsumer": "quorumlog.client.blocking.consumer",
     "SyncGroup": "quorumlog.client.groups.admin",
@@ -572,8 +572,8 @@ _LAZY = {
     "SyncProducer": "quorumlog.client.blocking.producer",
     "SyncQueue": "quorumlog.client.blocking.queue",
     "SyncSubmittedRun": "quorumlog.client.blocking.producer",
-    "Tls": "quorumlog.net.tls.settings",
-    "Token": "quorumlog.permissions.tokens",
+    "Tls": "quorumlog._shared.net.tls.settings",
+    "Token": "quorumlog._shared.permissions.tokens",
     "TopicConfig": "quorumlog.protocol.topic_config",
     "TopicEventStore": "quorumlog.client.blocking.topic_store",
     "TopicInfo": "quorumlog.client.models",

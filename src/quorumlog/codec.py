@@ -13,11 +13,11 @@ from dataclasses import dataclass, field, is_dataclass, replace
 from datetime import date, time
 from typing import Any, Final, Generic
 
+from quorumlog._base.read_back import Misfit, cause_of, check_read_back, field_name
+from quorumlog._base.runtime import callables
+from quorumlog._base.scalars import builtin
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import InvalidArgument
-from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
-from quorumlog.runtime import callables
-from quorumlog.scalars import builtin
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import RecordData, RecordLike, V
 
 

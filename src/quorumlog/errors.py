@@ -92,7 +92,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
-from quorumlog.quoting import command_line
+from quorumlog._base.quoting import command_line
 
 _WAY_OUT: Final = (
     "Restore the whole directory from a backup. Without a backup, find the corruption with "

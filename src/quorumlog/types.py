@@ -8,8 +8,8 @@ from functools import cache, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
+from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -213,7 +213,7 @@ def subclassable(kind: _C) -> _C:
     """
 
     def set_state(self: Any, state: Sequence[Any]) -> None:
-        from quorumlog._pickles import restore_fields  # most programs load no pickles
+        from quorumlog._released.pickles import restore_fields  # most programs load no pickles
 
         restore_fields(self, kind.__name__, state)
 

@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog.server.access.callers import LOCAL_CALLER
 from sim.loop import SimLoop
 from support.brokers import Brokers
 

@@ -2,11 +2,10 @@ import asyncio
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
-from quorumlog.admin import metadata_commands
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._shared.net.peer_calls import Unreachable
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.log_service import LogService
-from quorumlog.control.controller import Controller
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -18,13 +17,14 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.capacity import CAPACITY_TAG
-from quorumlog.net.peer_calls import Unreachable
-from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.status import survey
-from quorumlog.status.reports.replica_states import ReplicaState, ReplicaView
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.admin import metadata_commands
+from quorumlog.server.control.controller import Controller
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.capacity import CAPACITY_TAG
+from quorumlog.server.status import survey
+from quorumlog.server.status.reports.replica_states import ReplicaState, ReplicaView
 from quorumlog.types import NodeId, RaftGroupId
 from support.brokers import Brokers
 from support.handler_calls import failure, settle

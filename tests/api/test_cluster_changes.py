@@ -5,17 +5,17 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from quorumlog.access.callers import Caller
+from quorumlog._base.ports import MemberState
+from quorumlog._shared.net.peer_calls import Unreachable
 from quorumlog.api.admin_service import AdminService
 from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.levels import LEVEL_0_2
-from quorumlog.net.peer_calls import Unreachable
-from quorumlog.ports import MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.status.gossip_view import INELIGIBLE_TAG
-from quorumlog.status.reports.led_groups import LedGroup
-from quorumlog.status.reports.replacements import (
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.levels import LEVEL_0_2
+from quorumlog.server.status.gossip_view import INELIGIBLE_TAG
+from quorumlog.server.status.reports.led_groups import LedGroup
+from quorumlog.server.status.reports.replacements import (
     Replacement,
     Stage,
     replacements_of,

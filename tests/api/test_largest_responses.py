@@ -7,19 +7,19 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, Client, RecordData, Rule, UnknownTopic, open_event_store
-from quorumlog.access.call_rules import RULES
+from quorumlog._shared.net.channels import open_blocking_channel
+from quorumlog._shared.net.rpc_status import status_of
 from quorumlog.api import admin_service, permissions_service
 from quorumlog.api.admin import cluster_status
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import reading
-from quorumlog.net.channels import open_blocking_channel
-from quorumlog.net.rpc_status import status_of
 from quorumlog.protocol._pb import permissions_pb2, plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb.permissions_pb2_grpc import PermissionsStub
 from quorumlog.protocol._pb.plain_pb2_grpc import RecordsStub
 from quorumlog.protocol._pb.quorumlog_pb2_grpc import AdminStub, LogStub
 from quorumlog.protocol.table_limits import MAX_KEY_BYTES, MAX_VALUE_BYTES
+from quorumlog.server.access.call_rules import RULES
 from quorumlog.testing import MemoryNode
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_MESSAGE_BYTES
 from support.http_calls import Api

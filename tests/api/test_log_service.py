@@ -4,10 +4,8 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.convert import draft_of
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     CodecUnavailable,
     ConfigError,
@@ -27,6 +25,8 @@ from quorumlog.log.format.compression import compress
 from quorumlog.log.format.messages import parse_body
 from quorumlog.log.format.records import encode_body, encode_record, encode_sparse_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle

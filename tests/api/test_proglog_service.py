@@ -5,15 +5,15 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.proglog_service import ProglogService
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import OffsetOutOfRange, RecordTooLarge, Unavailable
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
-from quorumlog.partition.values import PartitionStatus
 from quorumlog.protocol._pb import proglog_pb2 as pb
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.partition.values import PartitionStatus
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle

@@ -6,11 +6,7 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.records_service import RecordsService
-from quorumlog.broker import leader_relay
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
     OffsetOutOfRange,
@@ -24,9 +20,13 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
-from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker import leader_relay
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.handler_calls import aborted, failure, settle

@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
-from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
 from quorumlog.protocol.wire_errors import error_from
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.broker.leader_relay import LeaderRelay
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure
 from support.requests import batch, produce

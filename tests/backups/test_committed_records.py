@@ -6,6 +6,8 @@ from random import Random
 
 import pytest
 
+from quorumlog._base.runtime.durable_files import replace_file
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.verifying import verify_directory
 from quorumlog.embedded.background import Stop
@@ -22,10 +24,8 @@ from quorumlog.log.replica.commit_file import (
 from quorumlog.log.replica.following import follow_log
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.single_node import is_single_node
-from quorumlog.node.identity import Identity, IdentityFile
-from quorumlog.node.node import Node
-from quorumlog.runtime.durable_files import replace_file
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.server.node.identity import Identity, IdentityFile
+from quorumlog.server.node.node import Node
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.node import SimNode

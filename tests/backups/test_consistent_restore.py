@@ -16,15 +16,15 @@ from typing import Any
 import pytest
 
 from quorumlog import AsyncClient
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.backups import RestoredNode, back_up_node, restore_node
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.selection import Backups
 from quorumlog.errors import UnusableDirectory
-from quorumlog.metadata.model import PartitionInfo
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.node import Node
 from quorumlog.replication.commit_publisher import CommitPublisher
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.server.metadata.model import PartitionInfo
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.node import Node
 from support.command_line import succeed
 from support.waiting import until
 

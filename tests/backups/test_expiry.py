@@ -8,8 +8,8 @@ import shutil
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.cli.main import run
-from quorumlog.runtime.system import SystemClock
 from support.cluster_backups import at_a_site, restore_node
 
 DAY_MS = 86_400_000

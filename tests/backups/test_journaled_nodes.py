@@ -9,6 +9,8 @@ from functools import cache
 
 import pytest
 
+from quorumlog._base.runtime.durable_files import replace_file
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.recovery import Recovery
 from quorumlog.backups.restore import restore
@@ -41,12 +43,10 @@ from quorumlog.log.log import Log
 from quorumlog.log.replica.following import follow_log
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.journal.files import JournalFiles, marker_of_loss
 from quorumlog.replication.journal.repair import JournalRepair
-from quorumlog.runtime.durable_files import replace_file
-from quorumlog.runtime.system import SystemClock
+from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.types import NodeId, RaftGroupId, RecordData, Term
 from sim.disk import SimDisk, SimulatedCrash
 from sim.node import SimNode

@@ -19,20 +19,20 @@ from quorumlog.backups.cluster.stored.damage import DamageSearch
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.recovery import Recovery
 from quorumlog.backups.restore import restore
-from quorumlog.cleaning import aborted
 from quorumlog.errors import Unavailable
-from quorumlog.kafka.groups import limits as group_limits
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.backup.destination import read_manifest, write_manifest
 from quorumlog.log.format.batch import TRANSACTIONAL, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
-from quorumlog.metadata.levels import LEVEL_0_3
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.identity import Identity, IdentityFile
-from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.replication.group_list import GroupList
-from quorumlog.transactions.ends import Ends
+from quorumlog.server.cleaning import aborted
+from quorumlog.server.kafka.groups import limits as group_limits
+from quorumlog.server.kafka.wire.codes import Code
+from quorumlog.server.metadata.levels import LEVEL_0_3
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.identity import Identity, IdentityFile
+from quorumlog.server.partition.bucket.storage import TieringConfig
+from quorumlog.server.transactions.ends import Ends
 from sim.disk import SimDisk
 from sim.node import DATA_DIRECTORY
 from sim.restore.backups import DATA, Backups

@@ -19,8 +19,8 @@ from quorumlog.log.key_index import recent
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.segments.key_ring import write_new_key
-from quorumlog.partition import key_index as partition_index
 from quorumlog.protocol.advice import INDEX_IS_BUILT
+from quorumlog.server.partition import key_index as partition_index
 from support.key_indexes import entries_in
 from support.waiting import wait_for
 

@@ -28,8 +28,8 @@ from quorumlog.errors import (
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.node import Node
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.node import Node
 from support.key_indexes import contents_of, entries_in
 from support.waiting import until
 

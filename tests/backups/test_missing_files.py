@@ -11,6 +11,7 @@ import pytest
 
 import quorumlog
 from cli.runner import invoke
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.backups.node_files import NodeFiles
 from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.config import LogConfig
@@ -19,10 +20,9 @@ from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.state_snapshot import snapshot_index_of
-from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.replication.catch_up.resync import start_resync
 from quorumlog.replication.group_list import GroupList
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.types import RaftGroupId, RecordData, Term
 
 pytestmark = pytest.mark.long

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.backups import back_up_node, restore_node, restore_partition
 from quorumlog.errors import DiskFull, InvalidArgument, KeyMissing, NotFound, UnusableDirectory
 from quorumlog.log.segments.key_ring import write_new_key
-from quorumlog.node.identity import Identity, IdentityFile
-from quorumlog.node.node import Node
 from quorumlog.replicated.replicated import GROUP
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.node.identity import Identity, IdentityFile
+from quorumlog.server.node.node import Node
 from quorumlog.types import NodeId
 from support.local_nodes import config_in, produce, read_all
 

@@ -6,9 +6,9 @@ import stat
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.errors import UnusableDirectory
-from quorumlog.runtime.system import SystemDisk
 
 
 @pytest.fixture(autouse=True)

@@ -12,17 +12,17 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog import AsyncClient, Client, Rule
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.backups.contents import read_metadata
 from quorumlog.backups.recovery import Recovery, recover_node
 from quorumlog.errors import Corrupt, QuorumlogError, UnsafeChange, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.node import Node
-from quorumlog.node.storage import DataDirectory
 from quorumlog.replication.catch_up.resync import ResyncMarker, write_marker
 from quorumlog.replication.journal.files import empty_journal
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.node import Node
+from quorumlog.server.node.storage import DataDirectory
 from quorumlog.testing import Cluster
 from sim.disk import SimDisk, SimulatedCrash
 from support.certificates import Issuer, flags_of, settings_of

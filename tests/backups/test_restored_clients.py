@@ -17,9 +17,9 @@ from quorumlog.backups import back_up_node, restore_node
 from quorumlog.cli.main import run
 from quorumlog.errors import ForeignReadModel
 from quorumlog.eventstore import NewEvent
-from quorumlog.node.node import Node
 from quorumlog.outbox import AsyncRelay, Outbox
 from quorumlog.projections import AsyncProjectionRunner, Projection
+from quorumlog.server.node.node import Node
 from support.http_calls import Api
 from support.local_nodes import config_in, read_all
 from upgrade.release import RELEASE_0_2, source_of

@@ -12,7 +12,7 @@ from quorumlog.backups import back_up_node, restore_node, restore_partition
 from quorumlog.cli.main import cli
 from quorumlog.errors import ConfigError, KeyMissing, NotFound, WrongKey
 from quorumlog.log.segments.key_ring import KeyRing, write_new_key
-from quorumlog.node.node import Node
+from quorumlog.server.node.node import Node
 from support.local_nodes import client_of, config_in, produce, read_all, until_alive
 
 DAY = date(2026, 12, 1)

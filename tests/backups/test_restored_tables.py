@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 
 import quorumlog
 from quorumlog import ComparisonFailed, LeaseEnded, LockLost, RevisionCompacted
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
+from quorumlog._shared.net.channels import open_channel
+from quorumlog._shared.tables.restoring import NUMBERS_PER_MS, LostTime
 from quorumlog.backups import back_up_node, restore_node
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.verify import verify_log
-from quorumlog.net.channels import open_channel
-from quorumlog.node.node import Node
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime.system import SystemClock, SystemDisk
-from quorumlog.tables.restoring import NUMBERS_PER_MS, LostTime
+from quorumlog.server.node.node import Node
 from support.local_nodes import client_of, config_in, until_alive
 from support.waiting import until
 

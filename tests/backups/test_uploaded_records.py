@@ -11,14 +11,14 @@ import pytest
 
 import quorumlog
 from cli.runner import invoke
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.backups import back_up_node, recovery, restore_node, restore_partition
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.format.batch import HEADER_SIZE, Kind
 from quorumlog.log.inspection.dump import dump
-from quorumlog.node import core
-from quorumlog.node.identity import Seat
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.node import core
+from quorumlog.server.node.identity import Seat
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from support.local_nodes import client_of
 from support.waiting import until
 

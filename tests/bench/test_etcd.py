@@ -10,7 +10,7 @@ from bench.figures import Scale
 from bench.peers import etcd, steps
 from bench.peers.measure import compare
 from bench.peers.results import Comparison
-from quorumlog.net.channels import open_channel
+from quorumlog._shared.net.channels import open_channel
 
 _RANGE = "/etcdserverpb.KV/Range"
 

@@ -15,5 +15,5 @@ def test_the_wheel_has_all_files_of_the_console(tmp_path):
     subprocess.run([sys.executable, "-m", *command], env=environment, check=True)
     with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
         packed = {name for name in wheel.namelist() if "/console/static/" in name}
-    files = (ROOT / "src/quorumlog/http/console/static").rglob("*.*")
+    files = (ROOT / "src/quorumlog/server/http/console/static").rglob("*.*")
     assert packed == {str(file.relative_to(ROOT / "src")) for file in files}

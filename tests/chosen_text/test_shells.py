@@ -21,19 +21,19 @@ import pytest
 
 from chosen_text.texts import ARGUMENTS, LONG, check_terminal_text
 from docs.texts import files
+from quorumlog._base.quoting import command_line, shell_word
+from quorumlog._base.runtime.metrics import Samples
 from quorumlog.api.admin import open_transactions
-from quorumlog.broker.table_deletion import refusal as deletion_refusal
 from quorumlog.cli import completion
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.main import cli
 from quorumlog.cli.output import print_error
 from quorumlog.client.routing.advice import advise_in_python
 from quorumlog.errors import InvalidArgument, UnknownTopic
-from quorumlog.node.metrics import families
-from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
-from quorumlog.node.metrics.history import History
-from quorumlog.quoting import command_line, shell_word
-from quorumlog.runtime.metrics import Samples
+from quorumlog.server.broker.table_deletion import refusal as deletion_refusal
+from quorumlog.server.node.metrics import families
+from quorumlog.server.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
+from quorumlog.server.node.metrics.history import History
 
 SHELLS = {"bash": ["--norc"], "zsh": ["-f"], "fish": ["--no-config"]}
 
@@ -172,7 +172,7 @@ def test_no_message_puts_a_value_into_a_command_without_quoting():
             if isinstance(node, ast.JoinedStr):
                 text = "".join(map(_outline, node.values))
                 faults += [f"{path}: {it}" for it in re.findall(r"`quorumlog [^`]*\0", text)]
-    assert faults == [], "use quorumlog.quoting.command_line"
+    assert faults == [], "use quorumlog._base.quoting.command_line"
 
 
 def _outline(part):

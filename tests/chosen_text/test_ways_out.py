@@ -23,14 +23,14 @@ import pytest
 
 import quorumlog
 from chosen_text.texts import ARGUMENTS, LONG, NOT_UTF_8, TEXTS, check_terminal_text
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._shared.permissions.rules import Rule
 from quorumlog.cli.main import run
 from quorumlog.cli.output import print_table
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore import NewEvent
-from quorumlog.kafka.wire.codes import Code
-from quorumlog.node.main import configure_logging
-from quorumlog.permissions.rules import Rule
-from quorumlog.runtime.logger import get_logger
+from quorumlog.server.kafka.wire.codes import Code
+from quorumlog.server.node.main import configure_logging
 from support import kafka_groups
 from support.kafka_transactions import TRANSACTION_KEY, WireProducer
 from support.kafka_wire import Wire, connected, frame_of
@@ -332,7 +332,7 @@ def test_a_label_has_each_text_exactly(world, label):
 def test_a_log_line_has_each_text_as_text(form, monkeypatch, capsys):
     handlers = []
     monkeypatch.setattr(logging, "basicConfig", lambda **given: handlers.extend(given["handlers"]))
-    monkeypatch.setattr("quorumlog.node.main.set_level", lambda level: None)
+    monkeypatch.setattr("quorumlog.server.node.main.set_level", lambda level: None)
     configure_logging("info", form)
     monkeypatch.setattr(logging.getLogger(), "handlers", handlers)
     for text in TEXTS:

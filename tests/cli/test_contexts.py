@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from quorumlog._base.runtime.system import environment_without_settings
+from quorumlog._shared.permissions.tokens import chosen_token
 from quorumlog.cli.context_file import Access, changing_contexts, contexts_path, load_contexts
 from quorumlog.cli.main import run
 from quorumlog.client import client as client_module
 from quorumlog.errors import Unavailable
-from quorumlog.permissions.tokens import chosen_token
-from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, flags_of, settings_of
 from support.permissions import token_settings

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from quorumlog import Rule
+from quorumlog._base.runtime.system import environment_without_settings
+from quorumlog._shared.permissions.tokens import digest_of, new_secret
 from quorumlog.cli.debug import bundle as bundle_module
 from quorumlog.cli.debug.redaction import Redaction
 from quorumlog.cli.main import run
 from quorumlog.log.segments.key_ring import write_new_key
-from quorumlog.node.ports.http_port import http_tag
-from quorumlog.permissions.tokens import digest_of, new_secret
-from quorumlog.runtime.system import environment_without_settings
-from quorumlog.status.gossip_view import http_address_of
+from quorumlog.server.node.ports.http_port import http_tag
+from quorumlog.server.status.gossip_view import http_address_of
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, flags_of, settings_of

@@ -16,11 +16,11 @@ import pytest
 
 from cli.runner import Outcome
 from quorumlog import Client, RetryLater, deliver_after
+from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
 from quorumlog.client.defaults import DEFAULT_TTL_S
 from quorumlog.client.groups import job_runner
-from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.testing import Cluster
 from support.waiting import wait_for

@@ -20,8 +20,8 @@ import pytest
 from cli.runner import Outcome
 from quorumlog import Client
 from quorumlog.cli.main import run
-from quorumlog.node.config import unknown_variables
 from quorumlog.protocol.names import LOCKS_TABLE
+from quorumlog.server.node.config import unknown_variables
 from quorumlog.testing import Cluster
 
 pytestmark = pytest.mark.cluster

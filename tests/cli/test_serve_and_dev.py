@@ -16,8 +16,8 @@ from cli.runner import invoke
 from quorumlog.cli import dev as dev_module
 from quorumlog.cli.dev import DevCluster
 from quorumlog.errors import Unavailable
-from quorumlog.node import main as node_main
-from quorumlog.node.config import NodeConfig
+from quorumlog.server.node import main as node_main
+from quorumlog.server.node.config import NodeConfig
 from support.hooked_cluster import HookedCluster
 
 
@@ -200,7 +200,7 @@ def test_dev_ends_on_a_signal_if_its_output_is_blocked(is_read: bool) -> None:
         "import sys; from cli.test_serve_and_dev import PRINTS_MUCH, ScriptedDev; "
         "from quorumlog.cli.connect import run_async; "
         "from quorumlog.cli.dev import DevCluster; "
-        "from quorumlog.node.log_output import print_in_background; print_in_background(); "
+        "from quorumlog.server.node.log_output import print_in_background; print_in_background(); "
         "ScriptedDev._print = DevCluster._print; "
         "sys.exit(run_async(ScriptedDev(PRINTS_MUCH, 2).run()))"
     )

@@ -10,10 +10,10 @@ import pytest
 from cli.runner import change_status, invoke
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, UnsafeChange
-from quorumlog.metadata.levels import NEWEST
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.server.metadata.levels import NEWEST
 from quorumlog.types import METADATA_GROUP
 from support.hooked_cluster import HookedCluster
 

@@ -9,8 +9,8 @@ from cli.runner import invoke
 from quorumlog.cli.output import local_time
 from quorumlog.client.reports.topic_deletion import TopicDeletion
 from quorumlog.errors import Unavailable
-from quorumlog.metadata.levels import LEVEL_0_2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.metadata.levels import LEVEL_0_2
 from support.brokers import Brokers
 from support.coordinators import on_nodes
 from support.hooked_cluster import HookedCluster

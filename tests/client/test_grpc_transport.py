@@ -11,12 +11,12 @@ import grpc.aio
 import pytest
 from grpc._cython import cygrpc
 
+from quorumlog._shared.net.rpc_status import status_of
 from quorumlog.client import grpc_transport
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection, deliver_responses
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
-from quorumlog.net.rpc_status import status_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2_grpc as pb_grpc
 from support.grpc_servers import stop_server

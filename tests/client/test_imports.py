@@ -31,12 +31,17 @@ def test_a_client_imports_little():
     imported, used = (set(line.split()) for line in output.splitlines())
     assert count_own_modules(imported) <= 83
     assert not imported & {"quorumlog.client.admin.models", "quorumlog.log.format.records", "uuid"}
-    assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
+    assert not used & {
+        "grpc",
+        "structlog",
+        "quorumlog._shared.net.tls.contexts",
+        "quorumlog.client.groups",
+    }
 
 
 SCRIPT = """
 import sys, quorumlog
-from quorumlog.control import controller
+from quorumlog.server.control import controller
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.node import first_use
 # Even on a slow machine, the script ends before periodic work is due.
@@ -53,16 +58,25 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     modules = set(subprocess.check_output(command, text=True, timeout=60).split())
     assert count_own_modules(modules) <= 396
     rare = [
-        *("api.backup_service", "api.quotas_service", "admin.cluster"),
-        *("groups.queue_server", "control.placement.balance"),
-        *("control.members.reachability", "control.members.metadata_voters", "control.purge"),
-        *("status.safety", "status.survey", "tiering.identity", "tiering.uploads"),
-        *("tiering.erasure", "metadata.level_raise"),
-        *("status.reports.copies", "status.backlogs"),
+        *("api.backup_service", "api.quotas_service", "server.admin.cluster"),
+        *("server.groups.queue_server", "server.control.placement.balance"),
+        *(
+            "server.control.members.reachability",
+            "server.control.members.metadata_voters",
+            "server.control.purge",
+        ),
+        *(
+            "server.status.safety",
+            "server.status.survey",
+            "server.tiering.identity",
+            "server.tiering.uploads",
+        ),
+        *("server.tiering.erasure", "server.metadata.level_raise"),
+        *("server.status.reports.copies", "server.status.backlogs"),
         *("log.format.loops.plain.from_kafka", "replication.repair.mender"),
-        *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
+        *("eventstore.dataclass_codec", "log.cleaning.compaction", "_shared.tables.server"),
         *("eventstore.aggregates.engine", "eventstore.aggregates.snapshots", "eventstore.aio"),
-        *("eventstore.subscription", "runtime.cursor"),
+        *("eventstore.subscription", "_base.runtime.cursor"),
     ]
     assert all(find_spec(f"quorumlog.{it}") for it in rare)
     assert not modules & {"zoneinfo", *(f"quorumlog.{it}" for it in rare)}

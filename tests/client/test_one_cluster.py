@@ -10,7 +10,7 @@ from examples.local_cluster import free_address
 from quorumlog.cli.main import run
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import PermissionDenied, Unavailable, UnknownTopic, WrongCluster
-from quorumlog.node.node import Node
+from quorumlog.server.node.node import Node
 from support.brokers import CLUSTER_ID
 from support.hooked_cluster import HookedCluster, client_of
 from support.local_nodes import config_in

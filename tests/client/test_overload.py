@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from quorumlog import OutcomeUnknown, Overloaded, Unavailable
+from quorumlog._base.runtime.admission import AdmissionControl
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION
@@ -15,7 +16,6 @@ from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.table_limits import keeps_leases
-from quorumlog.runtime.admission import AdmissionControl
 from sim.process import Process
 from support.call_counts import counted_calls
 from support.coordinators import new_client, on_nodes

@@ -5,11 +5,11 @@ import random
 
 import pytest
 
-from quorumlog.access.call_rules import rule_of
 from quorumlog.api.log_service import LogService
 from quorumlog.errors import InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.access.call_rules import rule_of
 from quorumlog.types import LOSS_STEP
 from sim.key_stores import SimKeyStores
 from sim.process import Process

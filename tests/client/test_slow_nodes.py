@@ -7,9 +7,9 @@ import pytest
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, Client, Unavailable
+from quorumlog._shared.net import channels
 from quorumlog.api.serving.methods import Method
 from quorumlog.client.routing.retry import PROBE_S
-from quorumlog.net import channels
 from quorumlog.testing.ports import reserve_port, text_of
 from support.hooked_cluster import HookedCluster, client_of
 from support.proxies import unreachable

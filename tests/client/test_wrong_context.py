@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog import Node, NodeConfig, Replicated
+from quorumlog._base.runtime import affinity
+from quorumlog._shared.net import grpc_use
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, WrongContext
-from quorumlog.net import grpc_use
-from quorumlog.runtime import affinity
 from support.hooked_cluster import HookedCluster, client_of, fill, filled
 from support.replicated_group import Ledger
 from support.virtual_time import run, simulated
@@ -262,7 +262,7 @@ def test_forked_processes_can_use_grpc_or_raise_an_error() -> None:
 
 def test_a_forked_process_can_drop_a_channel_of_the_program(tmp_path: Path) -> None:
     program = """
-import asyncio, os, signal, sys, grpc, quorumlog.net.channels
+import asyncio, os, signal, sys, grpc, quorumlog._shared.net.channels
 
 async def connect():
     return grpc.aio.insecure_channel("unix:unused")

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.inspection.verify import verify
-from quorumlog.runtime.system import SystemDisk
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
 

@@ -16,10 +16,10 @@ import grpc
 import pytest
 
 from quorumlog import Corrupt
+from quorumlog._shared.net.channels import open_blocking_channel, open_channel
 from quorumlog.eventstore import NewEvent
-from quorumlog.kafka.wire.codes import Code
-from quorumlog.net.channels import open_blocking_channel, open_channel
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
+from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.testing import Cluster
 from quorumlog.types import DEFAULT_TOPIC
 from support.command_line import run, succeed

@@ -14,12 +14,12 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient
+from quorumlog._base.runtime.tasks import together
+from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
+from quorumlog._shared.net.grpc_stubs import stubs_of
 from quorumlog.api.serving.cut_off import CLOSE_AFTER_S
-from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog.net.grpc_stubs import stubs_of
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.runtime.tasks import together
 from quorumlog.testing import Cluster
 from support.group_members import send
 from support.proxies import retried, running_proxy, unreachable

@@ -6,8 +6,8 @@ import pytest
 
 from examples.local_cluster import LocalCluster
 from quorumlog import Client
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.journal.reading import has_journal, read_journal
-from quorumlog.runtime.system import SystemDisk
 
 PARTITIONS = 16
 ROUNDS = 10

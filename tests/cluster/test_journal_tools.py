@@ -5,8 +5,8 @@ import shutil
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.journal.beside_node import journaled_batches
-from quorumlog.runtime.system import SystemDisk
 from quorumlog.testing import Cluster
 from support.command_line import run, succeed, succeed_json
 

@@ -15,7 +15,7 @@ import pytest
 
 from examples.local_cluster import free_address, serves
 from quorumlog import Client
-from quorumlog.runtime.system import environment_without_settings
+from quorumlog._base.runtime.system import environment_without_settings
 from support.command_line import COMMAND
 from support.waiting import wait_for
 

@@ -6,7 +6,7 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client, OutcomeUnknown, QuorumlogError
-from quorumlog.net import channels
+from quorumlog._shared.net import channels
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import reserve_port, text_of
 from support.command_line import succeed

@@ -10,11 +10,11 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, Tls
-from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog.net.grpc_stubs import stubs_of
-from quorumlog.net.tls.certificates import Certificates
+from quorumlog._base.runtime.tasks import together
+from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
+from quorumlog._shared.net.grpc_stubs import stubs_of
+from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
-from quorumlog.runtime.tasks import together
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 from support.group_members import records_of, send

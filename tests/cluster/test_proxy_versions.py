@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from quorumlog import Tls
-from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog.net.grpc_stubs import stubs_of
-from quorumlog.net.tls.certificates import Certificates
+from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
+from quorumlog._shared.net.grpc_stubs import stubs_of
+from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import text_of

@@ -11,9 +11,9 @@ import pytest
 import quorumlog
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import Client
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.segments.mark import MarkPages
-from quorumlog.runtime.system import SystemDisk
 from support.command_line import COMMAND, environment_for, run, succeed, succeed_json
 from support.waiting import wait_for
 

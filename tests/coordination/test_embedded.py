@@ -27,11 +27,11 @@ from quorumlog import (
     Unavailable,
     WrongContext,
 )
+from quorumlog._base.runtime.background_loop import BackgroundLoop, _Call
 from quorumlog.coordination import embedded
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.embedded import opening
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime.background_loop import BackgroundLoop, _Call
 from sim.disk import SimDisk
 from support.coordinators import queue_length, use_virtual_time
 from support.virtual_time import simulated

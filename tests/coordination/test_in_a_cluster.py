@@ -16,14 +16,14 @@ from quorumlog import (
     UnknownTopic,
     WrongContext,
 )
+from quorumlog._shared.tables.courier import Courier
 from quorumlog.backups import back_up_node, restore_node
-from quorumlog.broker.tables import NodeTables
 from quorumlog.client.transport import TABLES_SERVICE
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.config import NodeConfig
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import LOCKS_TABLE
-from quorumlog.tables.courier import Courier
+from quorumlog.server.broker.tables import NodeTables
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.config import NodeConfig
 from sim.process import Process
 from support.coordinators import in_cluster, new_client, on_nodes
 from support.moving_cluster import TOPIC

@@ -10,7 +10,7 @@ import pytest
 from deploy import image
 from deploy.programs import DEPLOY, ROOT, output, program, run
 from deploy.sandbox import Network, Sandbox
-from quorumlog.node.config import unknown_variables
+from quorumlog.server.node.config import unknown_variables
 from support.waiting import wait_for
 
 KAFKA_CLIENT = """

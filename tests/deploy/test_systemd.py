@@ -18,8 +18,8 @@ from structlog.testing import capture_logs
 from deploy.programs import DEPLOY, output, program, run
 from deploy.sandbox import PREFIX, Network, Sandbox
 from quorumlog import NodeConfig
-from quorumlog.node.main import NOT_A_MEMBER, WRONG_CONFIGURATION
-from quorumlog.node.systemd import Notifier, SupervisedNode, watchdog_s
+from quorumlog.server.node.main import NOT_A_MEMBER, WRONG_CONFIGURATION
+from quorumlog.server.node.systemd import Notifier, SupervisedNode, watchdog_s
 from support.certificates import Issuer
 from support.waiting import until, wait_for
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.output import Output, SendPacket
 from quorumlog.discovery.wire.messages import Address, PacketMessage, Ping, Suspect
 from quorumlog.discovery.wire.packet import decode_packet
-from quorumlog.ports import MemberState
 from sim.gossip.bounds import Bounds
 from sim.gossip.network import MakeNetwork
 from sim.gossip.runs import FAILED, Endured, endure, formed, heal, kill_one, watch

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
-from quorumlog.ports import MemberState
 from sim.gossip.bounds import Bounds
 from sim.gossip.network import MakeNetwork, node_names
 from sim.gossip.runs import every, some

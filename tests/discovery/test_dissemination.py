@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.wire.messages import (
     Ack,
@@ -21,7 +22,6 @@ from quorumlog.discovery.wire.messages import (
 )
 from quorumlog.discovery.wire.serf_codec import decode_serf, encode_serf
 from quorumlog.discovery.wire.serf_messages import Query, QueryFlag, Relay
-from quorumlog.ports import MemberState
 from sim.gossip.lone_member import UDP_ALONE, LoneMember, address_of
 
 QUIET = GossipConfig(probe_interval_s=100_000.0)

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
-from quorumlog.ports import MemberState
 from support.gossip_members import Start, alive_members, member_of
 from support.key_files import write_key_file
 from support.waiting import until

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.core.output import EventReceived, Output
-from quorumlog.ports import MemberState
 from sim.gossip.network import MakeNetwork, node_names
 
 

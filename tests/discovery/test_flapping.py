@@ -5,6 +5,7 @@ import socket
 
 import structlog
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.flapping import FLAPS, MAX_WATCHED, FlapDetector
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.streams import push_pull
@@ -12,7 +13,6 @@ from quorumlog.discovery.wire.codec import encode_message
 from quorumlog.discovery.wire.envelope import Envelope
 from quorumlog.discovery.wire.messages import PushPull, Suspect
 from quorumlog.discovery.wire.packet import encode_packet
-from quorumlog.ports import Member, MemberState
 from support.waiting import until
 
 

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import NameConflicted
@@ -28,7 +29,6 @@ from quorumlog.discovery.wire.messages import (
 from quorumlog.discovery.wire.packet import encode_packet
 from quorumlog.discovery.wire.tags import encode_tags
 from quorumlog.errors import ConfigError, ProtocolError
-from quorumlog.ports import MemberState
 from sim.gossip.lone_member import FAR, HERE, THERE, deliver, lone_core, sent
 
 LAN = GossipConfig.lan()

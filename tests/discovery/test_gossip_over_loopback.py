@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.resolver import ServiceTarget, SystemResolver
@@ -23,8 +24,7 @@ from quorumlog.errors import (
     InvalidArgument,
     ProtocolError,
 )
-from quorumlog.node.main import exit_code_of
-from quorumlog.ports import MemberState
+from quorumlog.server.node.main import exit_code_of
 from support.gossip_members import Start, address_of, alive_members, member_of
 from support.waiting import until
 

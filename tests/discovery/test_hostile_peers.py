@@ -12,6 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fuzz.mutate import mutate
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
@@ -36,7 +37,6 @@ from quorumlog.discovery.wire.packet import encode_packet
 from quorumlog.discovery.wire.serf_codec import encode_serf, encode_state
 from quorumlog.discovery.wire.serf_messages import Intent, Query, QueryFlag, SerfState, UserEvent
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.ports import MemberState
 from support.gossip_members import Start, states_of
 from support.waiting import until
 

@@ -6,8 +6,8 @@ of the process raise it.
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.wire.messages import Ack, Alive, IndirectPing, Nack, Suspect
-from quorumlog.ports import MemberState
 from sim.gossip.lone_member import UDP_ALONE, LoneMember, address_of
 
 ALIVE, SUSPECT, FAILED = MemberState.ALIVE, MemberState.SUSPECT, MemberState.FAILED

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.member_events import MemberEvent, MemberEventKind, MemberEvents
 from quorumlog.errors import Closed
-from quorumlog.ports import Member, MemberState
 from support.gossip_members import Start
 
 JOINED, CHANGED, SUSPECTED, FAILED, LEFT = MemberEventKind

@@ -3,6 +3,7 @@ first that it has left the old address, then the new one."""
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import SendPacket
 from quorumlog.discovery.wire.messages import (
@@ -16,7 +17,6 @@ from quorumlog.discovery.wire.messages import (
 )
 from quorumlog.discovery.wire.packet import decode_packet
 from quorumlog.discovery.wire.tags import encode_tags
-from quorumlog.ports import MemberState
 from sim.gossip.lone_member import HERE, THERE, lone_core
 from sim.gossip.network import MakeNetwork
 

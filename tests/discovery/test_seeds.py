@@ -13,12 +13,12 @@ import dns.rrset
 import pytest
 from structlog.testing import capture_logs
 
+from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.resolver import Resolver, ServiceTarget, SystemResolver
 from quorumlog.discovery.seeds import MAX_ADDRESSES, Seed, SeedFinder, SeedKind, parse_seed
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.rate_limit import RateLimit
 
 OWN = ("10.0.0.1", 7946)
 IPV4, IPV6, OTHER = ("10.0.0.2", 7946), ("fd00::2", 7946), ("10.0.0.3", 7946)

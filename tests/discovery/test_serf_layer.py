@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.filters import matches_all
 from quorumlog.discovery.core.gossip_core import GossipCore
@@ -46,7 +47,6 @@ from quorumlog.discovery.wire.serf_messages import (
     UserEvent,
 )
 from quorumlog.errors import InvalidArgument, ProtocolError
-from quorumlog.ports import MemberState
 
 OTHERS = {name: (f"10.0.0.{number}", 7946) for number, name in enumerate("abcd", 2)}
 STRANGER = ("192.0.2.1", 53)

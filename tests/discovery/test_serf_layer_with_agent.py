@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.core.output import EventReceived
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
-from quorumlog.ports import MemberState
 from support.gossip_members import address_of
 from support.key_files import base64_key, write_key_file
 from support.serf_agent import (

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from examples.local_cluster import free_address
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.wire.tags import encode_tags
-from quorumlog.ports import Member, MemberState
 from support.gossip_members import address_of
 from support.memberlist_member import (
     BUILD_LIMIT_S,

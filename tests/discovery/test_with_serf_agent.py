@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.wire.codec import encode_message
 from quorumlog.discovery.wire.messages import Alive
 from quorumlog.discovery.wire.packet import encode_packet
-from quorumlog.ports import MemberState
 from support.gossip_members import address_of
 from support.serf_agent import (
     needs_serf,

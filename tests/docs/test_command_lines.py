@@ -17,8 +17,10 @@ NOT_OURS = {
     "log/segments/cipher.py": ["segment v1"],
     "src/quorumlog/cli/completion.py": ["--command", "--no-files", "--arguments"],  # fish
     "src/quorumlog/cli/topic.py": ["--bootstrap-server"],  # kafka-transactions
-    "src/quorumlog/http/console/static/views/partitions.js": ["--bootstrap-server"],  # the same
-    "src/quorumlog/runtime/affinity.py": ["--worker-class", "--pool"],  # gunicorn, Celery
+    "src/quorumlog/server/http/console/static/views/partitions.js": [
+        "--bootstrap-server"
+    ],  # the same
+    "src/quorumlog/_base/runtime/affinity.py": ["--worker-class", "--pool"],  # gunicorn, Celery
     "src/quorumlog/testing/plugin.py": ["--quorumlog-data"],  # pytest
 }
 """What only looks like a command or a flag of quorumlog. The flags of another program need no entry
@@ -53,7 +55,7 @@ def test_all_kinds_of_files_are_read():
         "deploy/compose.yaml",
         "deploy/systemd/quorumlog.service",
         "src/quorumlog/cli/serve.py",
-        "src/quorumlog/http/console/static/views/topics.js",
+        "src/quorumlog/server/http/console/static/views/topics.js",
         "log/opening/recovery.py",
     }
 

@@ -12,10 +12,10 @@ import pytest
 import quorumlog
 from docs.examples import ROOT
 from quorumlog import QuorumlogError, errors
+from quorumlog._shared.net.rpc_status import code_of
 from quorumlog.cli import main as command_line
-from quorumlog.net.rpc_status import code_of
-from quorumlog.node.main import exit_code_of
 from quorumlog.protocol.wire_errors import on_wire
+from quorumlog.server.node.main import exit_code_of
 from support.sample_errors import sample, tree
 
 PAGE = (ROOT / "docs" / "reference" / "errors.md").read_text("utf-8")

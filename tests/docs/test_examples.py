@@ -22,7 +22,7 @@ from docs.examples import PAGES, ROOT, STATIC, Example, examples, is_shown
 from examples.local_cluster import free_address
 from quorumlog import Client, UnknownTopic, tracing
 from quorumlog.cli.main import cli, run
-from quorumlog.node.config import load_config
+from quorumlog.server.node.config import load_config
 from quorumlog.testing import Cluster
 
 pytestmark = pytest.mark.cluster

@@ -6,7 +6,6 @@ import pytest
 
 from docs.examples import ROOT
 from quorumlog import types
-from quorumlog.broker.limits import Limits
 from quorumlog.client import defaults
 from quorumlog.client.consuming import budget, topic_finder
 from quorumlog.client.groups import stuck
@@ -14,25 +13,26 @@ from quorumlog.client.groups.letters import redriving, writing
 from quorumlog.client.producing import deduplication
 from quorumlog.eventstore import limits as events
 from quorumlog.eventstore.aggregates import cache
-from quorumlog.groups import dead_letters, queue_state
-from quorumlog.groups.stores import shared
-from quorumlog.http import bodies
-from quorumlog.http import limits as http
-from quorumlog.kafka import fetch_session, session, unanswered
-from quorumlog.kafka.groups import limits as kafka_groups
 from quorumlog.log import state_snapshot
 from quorumlog.log.filtering import read_filter
 from quorumlog.log.format import batch
-from quorumlog.metadata import deleted, model, permissions, quotas
-from quorumlog.node.metrics import limit_use
-from quorumlog.partition import client_state, producer_snapshot, transaction_values
 from quorumlog.protocol import group_letters, names, queue_notes, stuck_records, topic_config
 from quorumlog.protocol import table_limits as tables
 from quorumlog.replicated import machine
 from quorumlog.replicated import state as requests
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.journal.config import JournalConfig
-from quorumlog.transactions import limits as transactions
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.groups import dead_letters, queue_state
+from quorumlog.server.groups.stores import shared
+from quorumlog.server.http import bodies
+from quorumlog.server.http import limits as http
+from quorumlog.server.kafka import fetch_session, session, unanswered
+from quorumlog.server.kafka.groups import limits as kafka_groups
+from quorumlog.server.metadata import deleted, model, permissions, quotas
+from quorumlog.server.node.metrics import limit_use
+from quorumlog.server.partition import client_state, producer_snapshot, transaction_values
+from quorumlog.server.transactions import limits as transactions
 
 PAGE = (ROOT / "docs" / "reference" / "limits.md").read_text("utf-8")
 UNITS = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}

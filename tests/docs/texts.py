@@ -26,7 +26,7 @@ _PATTERNS: Final = (
     "monitoring/*",
     "deploy/**/*",
     "api/_pb/*.proto",
-    "src/quorumlog/http/console/static/**/*.js",
+    "src/quorumlog/server/http/console/static/**/*.js",
     *(f"{each}/**/*.py" for each in ("src", "api", "log", "replication", "discovery")),
     "packages/*/src/**/*.py",
 )

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.byte_semaphore import ByteSemaphore
 from quorumlog.embedded import EmbeddedLog, aio_opening
 from quorumlog.embedded import open as open_log
 from quorumlog.embedded.aio import AsyncLog, Executors
@@ -29,7 +30,6 @@ from quorumlog.errors import (
 )
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import LogConfig
-from quorumlog.runtime.byte_semaphore import ByteSemaphore
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 

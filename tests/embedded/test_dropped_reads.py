@@ -4,7 +4,7 @@ import gc
 from threading import Event
 
 import quorumlog
-from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.background_loop import BackgroundLoop
 
 
 def test_a_read_is_collected_while_its_thread_looks_for_a_segment(tmp_path):

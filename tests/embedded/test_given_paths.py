@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import absolute_path
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import ConfigError
 from quorumlog.log.segments.key_ring import KeyRing, write_new_key
-from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.runtime.system import absolute_path
+from quorumlog.server.node.config import NodeConfig, load_config
 
 DAY = date(2026, 12, 1)
 

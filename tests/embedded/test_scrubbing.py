@@ -8,13 +8,13 @@ from threading import Event, Thread, current_thread, enumerate
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemClock, SystemDisk, SystemFile
 from quorumlog.embedded import EmbeddedLog, background
 from quorumlog.embedded.options import Options
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.damage import Flaw
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile
 from support.events import logged
 
 NAME = "quorumlog-scrub"

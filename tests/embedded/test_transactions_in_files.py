@@ -12,7 +12,7 @@ from quorumlog.backups.log_import import import_logs
 from quorumlog.cli.main import run
 from quorumlog.log.format.batch import TRANSACTIONAL, Draft, Kind
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd
-from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 from support.transactional_logs import ReplicaFiles
 
 COMMIT, ABORT = Outcome.COMMIT, Outcome.ABORT

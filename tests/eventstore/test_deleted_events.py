@@ -14,12 +14,12 @@ import pytest
 
 import quorumlog
 from eventstore.conftest import Blocking
+from quorumlog._shared.net.channels import open_blocking_channel
 from quorumlog.cli.main import run
 from quorumlog.eventstore import STREAM_DELETED, Event, NewEvent
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import DamagedIndex, Found
-from quorumlog.net.channels import open_blocking_channel
 from support.plain_calls import PlainCalls
 from support.scrapes import node_in
 

@@ -17,8 +17,8 @@ from quorumlog import (
     RecordIdReused,
     WrongExpectedVersion,
 )
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.eventstore import STREAM_DELETED, AppendedEvents, NewEvent
-from quorumlog.runtime.system import SystemClock
 
 
 def event(data: object = None, type: str = "noted", **options: Any) -> NewEvent:

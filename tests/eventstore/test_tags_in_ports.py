@@ -9,9 +9,9 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient
+from quorumlog._shared.net.channels import open_channel
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent, Query
-from quorumlog.net.channels import open_channel
 from support.plain_calls import PlainCalls
 from support.scrapes import get, node_in
 

@@ -214,7 +214,7 @@ def test_a_time_lies_between_two_appends_of_one_millisecond(monkeypatch):
     now_ms = int(now.timestamp()) * 1000
     began_ns = (now_ms * 10**6 + each for each in (200_000, 800_000))
     monkeypatch.setattr("quorumlog.eventstore.store.time_ns", began_ns.__next__)
-    monkeypatch.setattr("quorumlog.runtime.system.SystemClock.wall_ms", lambda _: now_ms)
+    monkeypatch.setattr("quorumlog._base.runtime.system.SystemClock.wall_ms", lambda _: now_ms)
     with quorumlog.open_event_store(None) as store:
         add(store, 0)
         add(store, 1, 2)

@@ -7,8 +7,8 @@ import numpy as np
 import pyarrow as pa
 
 from fuzz.target import Target, expect
-from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
-from quorumlog.arrow.record_arrays import decode_bodies
+from quorumlog._shared.arrow.json_columns import JsonColumns, MisfitRow
+from quorumlog._shared.arrow.record_arrays import decode_bodies
 from quorumlog.errors import InvalidArgument, InvalidBatch
 from quorumlog.log.format.messages import parse_body
 from quorumlog.log.format.records import encode_body

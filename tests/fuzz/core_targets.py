@@ -4,6 +4,7 @@ from random import Random
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.wire.codec import encode_message, encode_push_pull
@@ -24,7 +25,6 @@ from quorumlog.discovery.wire.serf_messages import Intent, Query, QueryFlag, Ser
 from quorumlog.discovery.wire.stream import StreamDecoder
 from quorumlog.discovery.wire.tags import encode_tags
 from quorumlog.errors import ProtocolError
-from quorumlog.ports import MemberState
 
 _ME, _OTHER = ("10.0.0.1", 7946), ("10.0.0.2", 7946)
 _NOW: Final = 5.0

@@ -11,6 +11,7 @@ from zlib import crc32
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect
+from quorumlog._base.read_back import Misfit
 from quorumlog.errors import InvalidArgument, ProtocolError, UndecodableEvent
 from quorumlog.eventstore import EventTypes
 from quorumlog.eventstore.aggregates.snapshots import Anchor, FrozenState, Snapshot, SnapshotCodec
@@ -20,7 +21,6 @@ from quorumlog.eventstore.tags import tags_header
 from quorumlog.log.format.indexed import tags_in
 from quorumlog.log.key_index.queries import QueryCondition, QueryItem
 from quorumlog.protocol._pb.quorumlog_pb2 import KeyedQuery
-from quorumlog.read_back import Misfit
 
 
 @dataclass(frozen=True)

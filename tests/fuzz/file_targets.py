@@ -15,14 +15,14 @@ from zoneinfo import ZoneInfo
 import click
 
 from fuzz.target import Target, expect
+from quorumlog.cli.files.csv.history import earlier_readings
+from quorumlog.cli.files.csv.reader import read_csv
+from quorumlog.cli.files.importing.parts import input_files
+from quorumlog.cli.files.rows import ReadOptions
+from quorumlog.cli.files.source import Source
+from quorumlog.cli.files.times import parse_time
 from quorumlog.cli.positions import absolute, parse_event_time, parse_position
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.csv.history import earlier_readings
-from quorumlog.files.csv.reader import read_csv
-from quorumlog.files.importing.parts import input_files
-from quorumlog.files.rows import ReadOptions
-from quorumlog.files.source import Source
-from quorumlog.files.times import parse_time
 from quorumlog.log.format.records import encode_record, record_data
 from support.file_reading import records_in
 
@@ -83,7 +83,9 @@ def _check_time(data: bytes) -> None:
 
 
 def _check_type(data: bytes) -> None:
-    from quorumlog.files.export.type_names import parse_setting  # only this target needs pyarrow
+    from quorumlog.cli.files.export.type_names import (
+        parse_setting,  # only this target needs pyarrow
+    )
 
     text = os.fsdecode(data)
     field, _ = parse_setting(text)

@@ -12,19 +12,6 @@ from fuzz.tiering_targets import CATALOG
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format import transaction_end
 from quorumlog.log.format.transaction_end import TransactionEnd
-from quorumlog.partition.client_state import ClientState
-from quorumlog.partition.client_state_commands import (
-    ForgetCheckpoint,
-    RaiseFence,
-    SetCheckpoint,
-    SetCheckpointWithRecords,
-    decode_client_state_command,
-)
-from quorumlog.partition.compaction_state import CompactionState
-from quorumlog.partition.producer_snapshot import AppliedBatch, with_batch
-from quorumlog.partition.snapshot import PartitionState
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.partition.transaction_state import TransactionState
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.replicated.state import GroupState, StoredResults, decode_state, encode_state
@@ -47,6 +34,19 @@ from quorumlog.replication.quiescence import heartbeat as heartbeats
 from quorumlog.replication.quiescence import notices
 from quorumlog.replication.quiescence.heartbeat import Heartbeat, QuiescedGroup, UnquiescedGroup
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
+from quorumlog.server.partition.client_state import ClientState
+from quorumlog.server.partition.client_state_commands import (
+    ForgetCheckpoint,
+    RaiseFence,
+    SetCheckpoint,
+    SetCheckpointWithRecords,
+    decode_client_state_command,
+)
+from quorumlog.server.partition.compaction_state import CompactionState
+from quorumlog.server.partition.producer_snapshot import AppliedBatch, with_batch
+from quorumlog.server.partition.snapshot import PartitionState
+from quorumlog.server.partition.start_command import StartCommand
+from quorumlog.server.partition.transaction_state import TransactionState
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 from sim.disk import SimDisk
 

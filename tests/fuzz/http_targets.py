@@ -5,20 +5,20 @@ from contextlib import suppress
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._shared.net.http_server.messages import Refusal
+from quorumlog._shared.net.http_server.preconditions import Preconditions
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.reports.documents import as_base64, record_document
 from quorumlog.errors import InvalidArgument
-from quorumlog.http import cursors
-from quorumlog.http.bodies import lines_of, records_of
-from quorumlog.http.errors import error_response
-from quorumlog.http.json_input import documents
-from quorumlog.http.origins import check_host, check_origin
-from quorumlog.http.parameters import given_in_query, parse_all, parse_body
-from quorumlog.http.responses import encode
-from quorumlog.http.routes import ROUTES
 from quorumlog.log.format.records import encode_record
-from quorumlog.net.http_server.messages import Refusal
-from quorumlog.net.http_server.preconditions import Preconditions
+from quorumlog.server.http import cursors
+from quorumlog.server.http.bodies import lines_of, records_of
+from quorumlog.server.http.errors import error_response
+from quorumlog.server.http.json_input import documents
+from quorumlog.server.http.origins import check_host, check_origin
+from quorumlog.server.http.parameters import given_in_query, parse_all, parse_body
+from quorumlog.server.http.responses import encode
+from quorumlog.server.http.routes import ROUTES
 
 _RECORDS: Final = [
     b'\xef\xbb\xbf[{"key": "\\u00e9", "value": null, "headers": {"a_base64": "/w==", "b": ""}}]',

@@ -4,13 +4,13 @@ from functools import cache
 from typing import Final
 
 from fuzz.target import Target, WrongResult, expect
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument, InvalidBatch, QuorumlogError, RecordTooLarge
-from quorumlog.kafka.batches import incoming, outgoing
 from quorumlog.log.filtering.matching import bounds_of
 from quorumlog.log.format.batch import CODEC_KAFKA, Batch, Draft, join_batches
 from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming, outgoing
 from support.kafka_batches import CODECS, TIME_MS, Sent, built, finished, repaired
 
 _LIMITS: Final = Limits(max_record_bytes=9000, max_batch_bytes=64 * 1024)

@@ -4,14 +4,14 @@ from contextlib import suppress
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.groups import seats
-from quorumlog.kafka.groups.rebalance import Member
-from quorumlog.kafka.groups.seated import JOINS, LEAVES, Heartbeat
-from quorumlog.kafka.groups.seats import AWAY, SeatedMember
-from quorumlog.kafka.groups.subscriptions import owned_in, topics_in
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.kafka_assignments import CONSUMER, encode_assignment, partitions_at
+from quorumlog.server.kafka.errors import Refusal
+from quorumlog.server.kafka.groups import seats
+from quorumlog.server.kafka.groups.rebalance import Member
+from quorumlog.server.kafka.groups.seated import JOINS, LEAVES, Heartbeat
+from quorumlog.server.kafka.groups.seats import AWAY, SeatedMember
+from quorumlog.server.kafka.groups.subscriptions import owned_in, topics_in
 from support.bare_seats import BareCoordinator, BareMetadata
 
 _ASSIGNMENT: Final = encode_assignment([("orders", 0), ("orders", 7), ("other", 1)])

@@ -6,7 +6,7 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog.errors import ProtocolError
-from quorumlog.kafka.wire.frames import read_header, read_request
+from quorumlog.server.kafka.wire.frames import read_header, read_request
 from support.kafka_messages import KINDS, VERSIONS, seeded_request
 
 

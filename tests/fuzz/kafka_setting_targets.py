@@ -4,10 +4,10 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog.errors import InvalidArgument
-from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.settings.definitions import checked, is_valid
-from quorumlog.kafka.settings.meaning import DEFAULTS, NUMBERS, config_after, given_settings
 from quorumlog.protocol.topic_config import kafka_edits_between, with_kafka_edits
+from quorumlog.server.kafka.errors import Refusal
+from quorumlog.server.kafka.settings.definitions import checked, is_valid
+from quorumlog.server.kafka.settings.meaning import DEFAULTS, NUMBERS, config_after, given_settings
 
 _SEEDS: Final = (
     b"cleanup.policy=delete, compact\nretention.ms=9223372036854775807\nretention.bytes=+5",

@@ -11,6 +11,7 @@ from typing import Final
 
 from fuzz.repair import repair_batches, repair_segment_header, repair_slots
 from fuzz.target import Target, expect, file_with
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.errors import ConfigError, Corrupt, InvalidBatch, OffsetOutOfRange, ProtocolError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import (
@@ -42,7 +43,6 @@ from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing, write_new_key
 from quorumlog.log.segments.mark import MARKS_END
 from quorumlog.log.segments.segment_header import SegmentHeader
-from quorumlog.runtime.system import SystemClock
 from quorumlog.types import Index, Offset, RecordData, Term, given_time_ms
 from sim.disk import SimDisk
 from sim.storage.batches import append, open_log

@@ -5,7 +5,7 @@ from random import Random
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.runtime.interpreter import is_installed
+from quorumlog._base.runtime.interpreter import is_installed
 from twins.case import PACKAGE, Case
 from twins.cases import CASES
 

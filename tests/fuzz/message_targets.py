@@ -23,20 +23,6 @@ from quorumlog.discovery.wire.stream import StreamDecoder
 from quorumlog.discovery.wire.tags import decode_tags, encode_tags
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.log.format.batch import Draft
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.commands import check_command, parse_command
-from quorumlog.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic
-from quorumlog.metadata.snapshot import Contents
-from quorumlog.partition.producer_snapshot import (
-    REMEMBERED_BATCHES,
-    AppliedBatch,
-    batches_of,
-    join_entries,
-    next_sequence_and_epoch,
-    split_entries,
-    with_batch,
-)
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (
@@ -47,6 +33,20 @@ from quorumlog.replication.core.messages import (
     VoteResponse,
 )
 from quorumlog.replication.wire import decode, encode
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.commands import check_command, parse_command
+from quorumlog.server.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic
+from quorumlog.server.metadata.snapshot import Contents
+from quorumlog.server.partition.producer_snapshot import (
+    REMEMBERED_BATCHES,
+    AppliedBatch,
+    batches_of,
+    join_entries,
+    next_sequence_and_epoch,
+    split_entries,
+    with_batch,
+)
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 _STREAM_STEP_BYTES: Final = 7

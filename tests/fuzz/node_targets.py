@@ -8,9 +8,8 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.api.convert import draft_of, settings_of, start_of
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.lone_clock import ClockState, Gap
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -24,13 +23,14 @@ from quorumlog.errors import (
 from quorumlog.local.node.last_run import LastRun
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.net.addresses import parse_address
-from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
-from quorumlog.node.joining.claims import CLAIM_NAME, Claim, check_not_claimed, save_claim
-from quorumlog.node.memory_total import control_groups
 from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.lone_clock import ClockState, Gap
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.node.config import NodeConfig, load_config
+from quorumlog.server.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.server.node.joining.claims import CLAIM_NAME, Claim, check_not_claimed, save_claim
+from quorumlog.server.node.memory_total import control_groups
 from quorumlog.types import NodeId, RecordData
 from sim.disk import SimDisk
 

@@ -3,8 +3,9 @@
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import InvalidArgument
-from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import group_letters as letters
 from quorumlog.protocol import stuck_records as stuck
@@ -12,9 +13,8 @@ from quorumlog.protocol.finished_ranges import _Stored, decode_ranges, encode_ra
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, encode_chunk, record_of, states_in
 from quorumlog.protocol.transaction_keys import ONGOING, Ending, Entry
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
-from quorumlog.transactions.pending_offsets import PendingCommit, parse_key
+from quorumlog.server.groups.queue_state import QueueState
+from quorumlog.server.transactions.pending_offsets import PendingCommit, parse_key
 
 _SOURCE: Final = Source("t", 3, 1)
 _VALUES: Final = (

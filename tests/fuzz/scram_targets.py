@@ -4,10 +4,10 @@ from functools import cache
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._shared.permissions.passwords import HASHES, parse_verifier, verifier_of
+from quorumlog._shared.permissions.policy import Policy
 from quorumlog.errors import InvalidArgument, Unauthenticated
-from quorumlog.kafka.scram import Login
-from quorumlog.permissions.passwords import HASHES, parse_verifier, verifier_of
-from quorumlog.permissions.policy import Policy
+from quorumlog.server.kafka.scram import Login
 from support.kafka_security import SHA_256, ScramClient, salted
 
 

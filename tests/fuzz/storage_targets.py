@@ -19,6 +19,7 @@ from fuzz.repair import (
     repair_state,
 )
 from fuzz.target import Target, expect
+from quorumlog._base.ports import File
 from quorumlog.errors import Corrupt, InvalidBatch, ProtocolError, QuorumlogError, RecordTooLarge
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.filtering.matching import matching
@@ -54,7 +55,6 @@ from quorumlog.log.segments.segment_header import KeyStamp, SegmentHeader, decod
 from quorumlog.log.segments.slots import SLOT_STRIDE
 from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest, save_snapshot
-from quorumlog.ports import File
 from quorumlog.types import Index, NodeId, Offset, Record, RecordData, Term
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, append, open_log

@@ -4,10 +4,10 @@ from itertools import cycle
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._shared.net import local_calls
+from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
+from quorumlog._shared.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog.errors import OffsetOutOfRange, ProtocolError
-from quorumlog.net import local_calls
-from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
-from quorumlog.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog.protocol.surroundings import Surroundings, Terms
 from quorumlog.types import MAX_MESSAGE_BYTES
 

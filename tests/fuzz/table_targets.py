@@ -5,6 +5,10 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect
+from quorumlog._shared.tables import commands
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.rows import decode_rows
+from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import (
     InvalidArgument,
     InvalidBatch,
@@ -16,10 +20,6 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.messages import parse_body
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.tables import commands
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.rows import decode_rows
-from quorumlog.tables.state import TableState
 from support.table_logs import contents, grant, put, replayed, transaction
 
 _COMMANDS: Final = commands.Commands("t", 0)

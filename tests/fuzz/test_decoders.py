@@ -12,8 +12,8 @@ from fuzz.mutate import mutate
 from fuzz.target import Target, WrongResult
 from fuzz.targets import TARGETS
 from quorumlog.errors import ProtocolError
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata.snapshot import Contents
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata.snapshot import Contents
 
 MUTATIONS = 1_500
 MEMORY_BYTES = 4 * 1024 * 1024

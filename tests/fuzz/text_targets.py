@@ -7,12 +7,12 @@ from typing import Final
 import click
 
 from fuzz.target import Target, expect
+from quorumlog._shared.net.buckets.failures import Failure
 from quorumlog.cli.positions import parse_start
 from quorumlog.client.routing.nodes import server_address
 from quorumlog.discovery.seeds import SeedKind, parse_seed
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.local.addresses import parse_address
-from quorumlog.net.buckets.failures import Failure
 from quorumlog.protocol.directory_address import DirectoryAddress
 from quorumlog.protocol.runs import SLOT_BYTES, Run, decode_runs, includes, next_run
 

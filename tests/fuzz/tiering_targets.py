@@ -9,8 +9,8 @@ from fuzz.target import Target, expect
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.catalog import Catalog, Erasure
-from quorumlog.partition.bucket.objects import decode_head, encode_object, encode_page
+from quorumlog.server.partition.bucket.catalog import Catalog, Erasure
+from quorumlog.server.partition.bucket.objects import decode_head, encode_object, encode_page
 from quorumlog.types import Index, Offset
 
 _KEYS: Final = KeyRing("a", {"a": bytes(32)}, bytes)

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from fuzz.target import Target, expect
+from quorumlog._shared.net.tls.pem import certificates_in, joined, key_in
 from quorumlog.errors import ConfigError
-from quorumlog.net.tls.pem import certificates_in, joined, key_in
 from support.certificates import Issuer
 
 

@@ -49,7 +49,7 @@ def ids_in(*folders, count=500):
 @pytest.mark.parametrize(
     ("path", "folders"),
     [
-        ("src/quorumlog/http/routes/topics.py", {"http"}),
+        ("src/quorumlog/server/http/routes/topics.py", {"http"}),
         ("log/log.py", {"log", "sim", "year", "upgrade"}),
         ("log/README.md", {"docs"}),
         ("tests/log/test_crash.py", {"log"}),
@@ -110,7 +110,7 @@ def test_the_tables_name_tests_that_exist():
         assert (TESTS.parent / file).exists()
         assert not function or f"def {function}" in (TESTS.parent / file).read_text()
     for folders in changes._ALSO_TESTED_IN.values():
-        assert all((TESTS / folder).is_dir() for folder in folders)
+        assert {*folders} <= {folder_of(str(it.relative_to(TESTS))) for it in TESTS.glob("*/*")}
 
 
 def run_pytest(directory, *options):

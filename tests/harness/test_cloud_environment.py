@@ -21,7 +21,7 @@ def test_the_session_has_made_up_credentials_and_nothing_of_the_developer():
 
 @pytest.mark.parametrize("scheme", _IN_REQUEST)
 async def test_the_variables_lead_each_client_to_their_port(scheme):
-    from quorumlog.net.buckets.cloud import CloudBucket
+    from quorumlog._shared.net.buckets.cloud import CloudBucket
 
     requests = []
 

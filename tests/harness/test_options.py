@@ -113,7 +113,7 @@ def test_each_test_is_in_one_share_and_the_shares_are_even(count):
 @pytest.mark.parametrize(
     ("test", "shares"),
     [
-        ("tests/kafka/test_a.py::test_b", 1),
+        ("tests/server/kafka/test_a.py::test_b", 1),
         ("tests/upgrade/test_a.py::test_b[0.7]", 4),
         ("tests/upgrade/test_a.py::test_b[0.6]", 1),
     ],

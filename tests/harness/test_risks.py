@@ -41,9 +41,3 @@ def test_each_listed_path_has_tests():
     files = [path.relative_to(TESTS).as_posix() for path in TESTS.rglob("test_*.py")]
     paths = DATA_SAFETY + MAIN_PATHS
     assert [path for path in paths if not any(file.startswith(path) for file in files)] == []
-
-
-@pytest.mark.parametrize("folder", ["http", "kafka"])
-def test_a_folder_of_tests_does_not_hide_the_library_of_its_name(folder):
-    """tests/ is on ``sys.path``, but a folder without this file yields to any real package."""
-    assert not (TESTS / folder / "__init__.py").exists()

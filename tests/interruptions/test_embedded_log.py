@@ -184,7 +184,7 @@ def test_the_read_of_a_follower_is_whole(tmp_path):
 
 
 def test_a_signal_handler_can_close_the_log_that_it_has_interrupted(tmp_path, monkeypatch):
-    monkeypatch.setattr("quorumlog.signal_handlers._CLOSE_WAIT_S", 0.01)
+    monkeypatch.setattr("quorumlog._base.signal_handlers._CLOSE_WAIT_S", 0.01)
     for point in signal_points(KeyboardInterrupt):
         acknowledged_end = 0
         with TemporaryDirectory(dir=tmp_path) as path:

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk, SystemFile
 from quorumlog.errors import InvalidArgument
-from quorumlog.runtime.system import SystemDisk, SystemFile
 
 
 def _plain(number, frame):

@@ -1,7 +1,7 @@
 """ACLs, authorized operations and SCRAM, beside a Kafka with and without an authorizer."""
 
 from kafka_comparison.differences import Difference
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from support.comparison.markers import SCENARIOS
 from support.comparison.requests import OK, code
 from support.comparison.system import eventually

@@ -8,11 +8,11 @@ import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from quorumlog import InvalidArgument, NodeTooOld, OutcomeUnknown, Unavailable
-from quorumlog.access.call_rules import RULES
+from quorumlog._shared.net.local_calls import WINDOW_BYTES
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.local.in_process.hosting import serve_link
 from quorumlog.local.sessions import Session
-from quorumlog.net.local_calls import WINDOW_BYTES
+from quorumlog.server.access.call_rules import RULES
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 

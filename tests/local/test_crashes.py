@@ -14,8 +14,8 @@ from quorumlog.local.in_process.hosting import serve_link
 from quorumlog.local.in_process.memory import SETTINGS
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Resources
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk, SimFile, SimulatedCrash
 from sim.executor import ExecutorSpeed, SimExecutor

@@ -28,13 +28,13 @@ from quorumlog import (
     UnknownTopic,
     WrongExpectedVersion,
 )
+from quorumlog._base.runtime.background_loop import BackgroundLoop, _Call
+from quorumlog._base.runtime.calling_thread import enter_loop
+from quorumlog._base.runtime.system import SystemDisk
+from quorumlog._shared.net import local_calls as calls
 from quorumlog.client.direct_calls import DirectSocket, _Connection, _Patience
 from quorumlog.eventstore import NewEvent
-from quorumlog.net import local_calls as calls
 from quorumlog.protocol.shared_directory import signature
-from quorumlog.runtime.background_loop import BackgroundLoop, _Call
-from quorumlog.runtime.calling_thread import enter_loop
-from quorumlog.runtime.system import SystemDisk
 from support.direct_calls import counted, interrupted_at, once
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for

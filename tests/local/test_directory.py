@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.protocol.shared_directory import LOCK_NAME, signature
-from quorumlog.runtime.system import SystemDisk
 from support.command_line import succeed
 from support.local_nodes import client_of, config_in
 from support.waiting import wait_for

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.eventstore import NewEvent
-from quorumlog.runtime.system import SystemDisk
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumlog.runtime.interpreter import is_installed
+from quorumlog._base.runtime.interpreter import is_installed
 
 PROGRAM = """
 import sys

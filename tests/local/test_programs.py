@@ -143,7 +143,7 @@ import atexit, sys
 atexit.register(lambda: print(table.get("key").value.decode(), is_program_ending()))
 
 import quorumlog
-from quorumlog.runtime.program_end import at_program_end, is_program_ending
+from quorumlog._base.runtime.program_end import at_program_end, is_program_ending
 at_program_end(lambda: print("ended"))
 table = quorumlog.connect(sys.argv[1]).table(sys.argv[2])
 table.put("key", b"served")

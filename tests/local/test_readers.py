@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import quorumlog
+from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.shared_directory import signature
-from quorumlog.runtime.memory_disk import MemoryDisk
 from support.shared_directories import WITHOUT_CAPABILITIES, directory_of, program_on
 from support.waiting import wait_for
 

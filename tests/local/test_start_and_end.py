@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.interpreter import is_installed, module_command, module_environment
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.protocol.shared_directory import LOG_NAME, signature
-from quorumlog.runtime.interpreter import is_installed, module_command, module_environment
-from quorumlog.runtime.system import SystemDisk
 from support.shared_directories import directory_of, is_served, program_on, released_afterwards
 from support.waiting import wait_for
 
@@ -202,7 +202,7 @@ def test_a_directory_is_at_rest_when_its_program_has_ended_without_close(tmp_pat
 
 _SLOW_EXIT = """
 import ctypes
-from quorumlog.runtime.loop_thread import LoopThread
+from quorumlog._base.runtime.loop_thread import LoopThread
 
 def tick():
     loop.call_later(0.3, tick)

@@ -14,13 +14,13 @@ from random import Random
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
 from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME
 from quorumlog.log.backup.log_backup import back_up_log
 from quorumlog.log.backup.log_copy import LogCopy, shorten
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import SMALL, FixedClock, append, content
 from support.waiting import wait_for

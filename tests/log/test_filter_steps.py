@@ -5,9 +5,7 @@ from random import Random
 
 import pytest
 
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import Corrupt
-from quorumlog.kafka.batches import incoming
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.matching import bounds_of, joined_bounds, matching
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -27,6 +25,8 @@ from quorumlog.log.format.compression import compress
 from quorumlog.log.format.records import encode_body, encode_sparse_body
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordData
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, SMALL, open_log

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -18,7 +19,6 @@ from quorumlog.errors import (
 )
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.runtime.system import SystemClock, SystemDisk
 from sim.disk import SimDisk, SimFile
 from sim.storage.batches import (
     DIRECTORY,

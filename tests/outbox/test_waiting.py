@@ -10,11 +10,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, PermissionDenied, Rule, Unavailable
-from quorumlog.broker.tables import NodeTables
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.coordination import AsyncTransaction
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.testing import MemoryNode
 from support.permissions import token_for, token_settings, turn_on
 from support.waiting import until
@@ -26,7 +26,7 @@ TABLES = Rule("shop", "all", "table:quorumlog-outbox.*")
 def _short_waits(monkeypatch):
     monkeypatch.setattr("quorumlog.outbox.waiting.CHECK_S", 0.05)
     monkeypatch.setattr("quorumlog.outbox.work.CHECK_S", 0.05)
-    monkeypatch.setattr("quorumlog.tables.server._PARTS_WAIT_S", 0.2)
+    monkeypatch.setattr("quorumlog._shared.tables.server._PARTS_WAIT_S", 0.2)
 
 
 @pytest.fixture
@@ -292,7 +292,7 @@ async def test_drain_continues_when_a_delayed_partition_does(shop, down, monkeyp
 @pytest.mark.slow
 async def test_rows_continue_if_the_node_names_no_partitions(shop, down, monkeypatch) -> None:
     """As a node of release 0.2."""
-    monkeypatch.setattr("quorumlog.tables.courier.Courier.delayed", lambda *_: [])
+    monkeypatch.setattr("quorumlog._shared.tables.courier.Courier.delayed", lambda *_: [])
     await shop.client.create_topic("unnamed")
     down.add(("unnamed", 0))
     async with shop.relay():

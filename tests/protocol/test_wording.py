@@ -12,48 +12,48 @@ import pytest
 
 import quorumlog
 from cli.runner import invoke
+from quorumlog._base.ports import Space
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import ConditionFailed, FailedCondition, RecordIdReused
-from quorumlog.ports import Space
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.protocol.wire_errors import SHUTTING_DOWN, error_from, on_wire
-from quorumlog.runtime.system import SystemDisk
 
 _SOURCE = Path(quorumlog.__file__).parent
 
 _WITHOUT_A_NETWORK = [
     "api/admin/object_check.py",
     "api/reading/selection_stream.py",
-    "admin/metadata_commands.py",
-    "admin/restored_topics.py",
-    "admin/topic_guard.py",
-    "admin/topics.py",
-    "broker/backups/*.py",
-    "broker/broker.py",
-    "broker/fetcher.py",
-    "groups/*.py",
-    "broker/leader_relay.py",
-    "broker/limits.py",
-    "metadata/capacity.py",
-    "metadata/levels.py",
-    "metadata/model.py",
-    "metadata/permissions.py",
-    "metadata/placement.py",
-    "metadata/proposer.py",
-    "metadata/quotas.py",
-    "metadata/snapshot.py",
-    "metadata/state.py",
-    "partition/*.py",
-    "access/quotas/*.py",
-    "broker/tables.py",
-    "partition/bucket/storage.py",
+    "server/admin/metadata_commands.py",
+    "server/admin/restored_topics.py",
+    "server/admin/topic_guard.py",
+    "server/admin/topics.py",
+    "server/broker/backups/*.py",
+    "server/broker/broker.py",
+    "server/broker/fetcher.py",
+    "server/groups/*.py",
+    "server/broker/leader_relay.py",
+    "server/broker/limits.py",
+    "server/metadata/capacity.py",
+    "server/metadata/levels.py",
+    "server/metadata/model.py",
+    "server/metadata/permissions.py",
+    "server/metadata/placement.py",
+    "server/metadata/proposer.py",
+    "server/metadata/quotas.py",
+    "server/metadata/snapshot.py",
+    "server/metadata/state.py",
+    "server/partition/*.py",
+    "server/access/quotas/*.py",
+    "server/broker/tables.py",
+    "server/partition/bucket/storage.py",
     "client/routing/retry.py",
     "errors.py",
     "log/segments/cipher.py",
     "log/hard_state.py",
     "log/ownership.py",
-    "node/core.py",
-    "node/identity.py",
-    "node/storage.py",
+    "server/node/core.py",
+    "server/node/identity.py",
+    "server/node/storage.py",
     "protocol/advice.py",
     "protocol/doubt.py",
     "protocol/leader_epochs.py",
@@ -65,7 +65,7 @@ _WITHOUT_A_NETWORK = [
     "replication/opening.py",
     "replication/replica.py",
     "replication/trimmer.py",
-    "tables/*.py",
+    "_shared/tables/*.py",
 ]
 """The modules whose errors can reach the client of a node without a network."""
 

@@ -12,6 +12,7 @@ import structlog
 
 from examples.local_cluster import free_address
 from quorumlog import Replicated, ReplicatedConfig
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import (
     AddressInUse,
     Closed,
@@ -23,8 +24,7 @@ from quorumlog.errors import (
     TimedOut,
     Unavailable,
 )
-from quorumlog.node.storage import DataDirectory
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.node.storage import DataDirectory
 from support.events import logged
 from support.replicated_group import Ledger
 from support.waiting import until

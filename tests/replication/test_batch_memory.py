@@ -5,13 +5,13 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog._base.runtime.budgets import MIN_TOTAL_BYTES, Budgets
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import Overloaded
 from quorumlog.log.format.batch import Draft
 from quorumlog.replication.batch_memory import SMALL_BYTES
-from quorumlog.runtime.budgets import MIN_TOTAL_BYTES, Budgets
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_BATCH_BYTES
 from support.brokers import Brokers
 from support.handler_calls import duplex_of

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from sim.executor import IN_THREAD, ExecutorSpeed, SimExecutor
 from support.replica_cluster import Cluster, draft, values_of
 from support.virtual_time import simulated

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.log.format.batch import Kind
 from quorumlog.replication.catch_up import feeder
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -14,7 +15,6 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import AppendRequest
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import NodeId, RaftGroupId
 from sim.disk import SimDisk, SimFile
 from support.replica_cluster import Cluster, draft, values_of

@@ -12,8 +12,8 @@ from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.replication.catch_up.resync import MAX_QUARANTINED, quarantined_directories
+from quorumlog.server.metadata._pb import metadata_pb2
 from sim.corruption import copy_directory
 from sim.disk import SimDisk
 from sim.node import DATA_DIRECTORY

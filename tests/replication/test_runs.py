@@ -11,8 +11,8 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import ENCRYPTED, TRANSACTIONAL, Batch, Draft, Kind, gap_batch
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.producers import ProducerTable
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.producers import ProducerTable
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, content, open_log, plain

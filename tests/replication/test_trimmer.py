@@ -8,11 +8,11 @@ import pytest
 from quorumlog.errors import Closed
 from quorumlog.log.config import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest, save_snapshot
-from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
+from quorumlog.server.partition.machine import PartitionMachine
 from quorumlog.types import Index, NodeId, Offset
 from support.replica_cluster import GROUP, Cluster, draft
 from support.virtual_time import simulated

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError
-from quorumlog.metadata.model import MembershipStatus
+from quorumlog.server.metadata.model import MembershipStatus
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.machines import Machines

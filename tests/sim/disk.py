@@ -1,4 +1,4 @@
-"""A ``quorumlog.ports.Disk`` in memory that simulates power cuts and disk errors.
+"""A ``quorumlog._base.ports.Disk`` in memory that simulates power cuts and disk errors.
 
 - After ``crash()``, each sector of 512 bytes with unsynced data is kept, lost or garbled. The
   length of the file is that of the last sync or the latest one.
@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import lru_cache
 from random import Random
 
-from quorumlog.ports import Space
+from quorumlog._base.ports import Space
 from quorumlog.types import Buffer
 from sim.disk_model import Directory, Inode
 
@@ -242,7 +242,7 @@ class SimDisk:
             image.update(raw)
         return image.digest()
 
-    # The interface of ``quorumlog.ports.Disk``.
+    # The interface of ``quorumlog._base.ports.Disk``.
 
     def open(self, path: str, *, create: bool = False) -> SimFile:
         parent, name = self._parent_of(path)

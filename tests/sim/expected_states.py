@@ -1,9 +1,9 @@
 """Calculates the expected state of a group at every index from its committed batches."""
 
-from quorumlog.metadata.machine import MetadataMachine
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.state_machine import StateMachine
+from quorumlog.server.metadata.machine import MetadataMachine
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.machine import PartitionMachine
 from quorumlog.types import METADATA_GROUP
 from sim.history import GroupHistory
 

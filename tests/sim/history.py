@@ -6,18 +6,18 @@ from dataclasses import dataclass, field
 from itertools import chain
 from operator import attrgetter
 
+from quorumlog._shared.tables.rows import HEADER
 from quorumlog.log.format.batch import SPARSE, TRANSACTIONAL, Batch, BatchHeader, Kind, gap_batch
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd, is_transaction_end
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.metadata._pb.metadata_pb2 import Command
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.client_state_commands import is_client_state_command
-from quorumlog.partition.compaction_state import NOT_COMPACTED, CompactionState
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.partition.transaction_state import TransactionState
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
-from quorumlog.tables.rows import HEADER
+from quorumlog.server.metadata._pb.metadata_pb2 import Command
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.client_state_commands import is_client_state_command
+from quorumlog.server.partition.compaction_state import NOT_COMPACTED, CompactionState
+from quorumlog.server.partition.start_command import StartCommand
+from quorumlog.server.partition.transaction_state import TransactionState
 from quorumlog.types import METADATA_GROUP, Index
 from sim.loop import SimulationError
 from sim.outcomes import Outcomes

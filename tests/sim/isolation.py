@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import structlog
 
-from quorumlog.runtime.logger import PROCESSORS
+from quorumlog._base.runtime.logger import PROCESSORS
 from sim.trace import Trace
 
 _FAILS_EVERY: Final = 3

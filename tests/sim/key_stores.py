@@ -2,9 +2,9 @@
 
 import random
 
-from quorumlog.control.key_indexes import FileKeyStores
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.log.key_index.runs.store import RunKeyStore
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
+from quorumlog.server.control.key_indexes import FileKeyStores
 from sim.disk import SimDisk
 
 _ROOT = "data"

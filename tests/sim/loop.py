@@ -20,7 +20,7 @@ from itertools import accumulate, count
 from typing import Any, Final, TypeVar, TypeVarTuple
 from weakref import WeakSet
 
-from quorumlog.runtime.scheduler import SCHEDULERS, Scheduler
+from quorumlog._base.runtime.scheduler import SCHEDULERS, Scheduler
 from sim.process import PROCESS, Process, State
 
 MIN_DELAY_S: Final = 1e-6

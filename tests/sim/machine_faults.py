@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.log.format.batch import Batch, Kind
-from quorumlog.partition.client_state_commands import is_client_state_command
-from quorumlog.partition.start_command import StartCommand
+from quorumlog.server.partition.client_state_commands import is_client_state_command
+from quorumlog.server.partition.start_command import StartCommand
 from quorumlog.types import METADATA_GROUP
 from sim.history import Violation
 from sim.swarm import Swarm, rng_for

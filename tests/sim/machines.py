@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorumlog.metadata.state import MetadataState
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import NodeId
 from sim.membership import member
 from sim.node import SimNode, World

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog import __version__
-from quorumlog.ports import Member, MemberState
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.process import Process

@@ -7,7 +7,8 @@ paper are good sources for new ones.
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.broker import Broker
+from quorumlog._base.runtime.logger import Logger
+from quorumlog._base.runtime.tasks import shielded
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.producing.producer import Producer
 from quorumlog.client.routing.routes import Routes
@@ -18,10 +19,6 @@ from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flusher
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.leader import LedPartition
-from quorumlog.partition.producers import Duplicate, PendingProducers, ProducerTable
-from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core import follower as follower_module
@@ -32,8 +29,11 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import Logger
-from quorumlog.runtime.tasks import shielded
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.leader import LedPartition
+from quorumlog.server.partition.producers import Duplicate, PendingProducers, ProducerTable
+from quorumlog.server.partition.values import ProduceAck
 from quorumlog.types import Index
 from sim.executor import ExecutorSpeed
 from sim.faults import QUIET_LINK

@@ -4,11 +4,11 @@ must find."""
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.cleaning import compaction
 from quorumlog.log.cleaning.record_filter import FilterRules
-from quorumlog.partition.leader import LedPartition
 from quorumlog.replication.catch_up import clean_points
 from quorumlog.replication.catch_up.clean_points import CleanPoints
+from quorumlog.server.cleaning import compaction
+from quorumlog.server.partition.leader import LedPartition
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 

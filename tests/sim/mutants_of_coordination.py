@@ -4,20 +4,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._shared.tables import commands
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.clock import TableClock
+from quorumlog._shared.tables.events import Events
+from quorumlog._shared.tables.lock_queue import LockQueue
+from quorumlog._shared.tables.replica import TableReplica
+from quorumlog._shared.tables.server import TableServer
 from quorumlog.api.table_service import TableService
-from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination import leases
 from quorumlog.coordination.locks import AsyncHeldLock
 from quorumlog.errors import QuorumlogError, RevisionCompacted
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import KnownEpochs
-from quorumlog.tables import commands
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.clock import TableClock
-from quorumlog.tables.events import Events
-from quorumlog.tables.lock_queue import LockQueue
-from quorumlog.tables.replica import TableReplica
-from quorumlog.tables.server import TableServer
+from quorumlog.server.broker.tables import NodeTables
 from sim.coordination.workload import with_clients
 from sim.executor import ExecutorSpeed
 from sim.mutant import Mutant

@@ -11,7 +11,7 @@ from quorumlog.log.key_index.joining import EarlierRecords
 from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.log.key_index.query_paging import QueryLoad
 from quorumlog.log.key_index.recent import RecentKeys
-from quorumlog.partition.keyed_records import KeyedPartition
+from quorumlog.server.partition.keyed_records import KeyedPartition
 from sim.decisions import with_decisions
 from sim.mutant import Edit, Mutant
 from sim.swarm import Swarm

@@ -6,14 +6,14 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog._shared.tables.replica import TableReplica
 from quorumlog.client.groups.member import Member
 from quorumlog.coordination.transactions import TransactionBuilder
-from quorumlog.groups import assignor, dead_letters, reading
-from quorumlog.groups.delayed import Delayed
-from quorumlog.groups.queue_server import QueueServer
-from quorumlog.groups.queue_state import Lane, QueueState
 from quorumlog.protocol import group_keys as keys
-from quorumlog.tables.replica import TableReplica
+from quorumlog.server.groups import assignor, dead_letters, reading
+from quorumlog.server.groups.delayed import Delayed
+from quorumlog.server.groups.queue_server import QueueServer
+from quorumlog.server.groups.queue_state import Lane, QueueState
 from sim.executor import ExecutorSpeed
 from sim.groups.workload import with_members
 from sim.mutant import Mutant

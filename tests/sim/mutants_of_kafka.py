@@ -5,27 +5,27 @@ from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.broker import Broker
-from quorumlog.cleaning import compaction
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.groups.stores.moving import Arrival
-from quorumlog.kafka import call, holes
-from quorumlog.kafka.appending import Appender
-from quorumlog.kafka.batches import outgoing
-from quorumlog.kafka.cluster import Cluster, ClusterView
-from quorumlog.kafka.groups import calls, coordinator
-from quorumlog.kafka.groups.positions import Positions
-from quorumlog.kafka.groups.rebalance import Group
-from quorumlog.kafka.leaders import Leaders
-from quorumlog.kafka.refused_batches import RefusedBatches
-from quorumlog.kafka.requests import produce
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.cleaning import record_filter
 from quorumlog.log.format.batch import iterate_batches
 from quorumlog.log.format.kafka import layout
-from quorumlog.partition.producers import ProducerTable
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.cleaning import compaction
+from quorumlog.server.groups.stores.moving import Arrival
+from quorumlog.server.kafka import call, holes
+from quorumlog.server.kafka.appending import Appender
+from quorumlog.server.kafka.batches import outgoing
+from quorumlog.server.kafka.cluster import Cluster, ClusterView
+from quorumlog.server.kafka.groups import calls, coordinator
+from quorumlog.server.kafka.groups.positions import Positions
+from quorumlog.server.kafka.groups.rebalance import Group
+from quorumlog.server.kafka.leaders import Leaders
+from quorumlog.server.kafka.refused_batches import RefusedBatches
+from quorumlog.server.kafka.requests import produce
+from quorumlog.server.kafka.wire.codes import Code
+from quorumlog.server.partition.producers import ProducerTable
 from sim.executor import ExecutorSpeed
 from sim.kafka import seeds
 from sim.kafka.seeds import (

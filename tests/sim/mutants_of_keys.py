@@ -8,8 +8,8 @@ from typing import Any, Final
 from quorumlog.log.key_index import joining
 from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.recent import PreparedBatch
-from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
+from quorumlog.server.partition.key_lookups import KeyLookups
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 

@@ -1,4 +1,4 @@
-"""Known bugs of readiness. ``tests/control/leaders/test_readiness.py`` has more."""
+"""Known bugs of readiness. ``tests/server/control/leaders/test_readiness.py`` has more."""
 
 from dataclasses import replace
 from typing import Final

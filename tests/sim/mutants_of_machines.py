@@ -2,10 +2,10 @@
 
 from typing import Any, Final
 
-from quorumlog.cleaning.partition_ages import PartitionAges
 from quorumlog.replication.clocks import ClockOffsets
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
+from quorumlog.server.cleaning.partition_ages import PartitionAges
 from sim.machine_faults import with_small_disks, with_wrong_clocks
 from sim.mutant import Mutant
 

@@ -3,17 +3,9 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.control.local_replicas import LocalReplicaReconciler
-from quorumlog.control.members.registration import RegistrationReconciler
-from quorumlog.control.placement import reassignment
-from quorumlog.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.events import NodeForgotten
-from quorumlog.metadata.model import MembershipStatus, PartitionInfo
-from quorumlog.metadata.state import MetadataState
 from quorumlog.replication import host
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.catch_up.recovery import Recovery
@@ -24,6 +16,14 @@ from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
+from quorumlog.server.control.local_replicas import LocalReplicaReconciler
+from quorumlog.server.control.members.registration import RegistrationReconciler
+from quorumlog.server.control.placement import reassignment
+from quorumlog.server.control.placement.reassignment import ReassignmentReconciler
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.events import NodeForgotten
+from quorumlog.server.metadata.model import MembershipStatus, PartitionInfo
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 from sim.mutant import Mutant
 from sim.swarm import Swarm

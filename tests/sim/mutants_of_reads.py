@@ -1,10 +1,10 @@
-"""Known bugs of reads from the disk. ``tests/tiering/test_late_reads.py`` has more."""
+"""Known bugs of reads from the disk. ``tests/server/tiering/test_late_reads.py`` has more."""
 
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.broker.fetcher import Fetcher
 from quorumlog.replication.replica_reads import ReplicaReads
+from quorumlog.server.broker.fetcher import Fetcher
 from sim.mutant import Edit, Mutant
 from sim.swarm import Swarm
 

@@ -12,7 +12,7 @@ from quorumlog.backups.cluster.taking.object_copy import ObjectCopies
 from quorumlog.backups.history import History
 from quorumlog.backups.kafka_transactions import decisions
 from quorumlog.backups.repair import Repair
-from quorumlog.broker.backups.staging import Staging
+from quorumlog.server.broker.backups.staging import Staging
 from sim.executor import ExecutorSpeed
 from sim.mutant import Mutant
 from sim.network import LinkQuality

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorumlog.groups import assignor
-from quorumlog.kafka.groups.coordinator import LedGroup
-from quorumlog.kafka.groups.migration import ClassicMembers
-from quorumlog.kafka.groups.seated import SeatedGroup
-from quorumlog.kafka.groups.seats import Seats
+from quorumlog.server.groups import assignor
+from quorumlog.server.kafka.groups.coordinator import LedGroup
+from quorumlog.server.kafka.groups.migration import ClassicMembers
+from quorumlog.server.kafka.groups.seated import SeatedGroup
+from quorumlog.server.kafka.groups.seats import Seats
 from sim.mutant import Edit, Mutant
 from sim.mutants_of_kafka import returns, with_only
 from sim.seats.seeds import CONSUMER, COOPERATIVE, NATIVE_MEMBER, NEW, PIPELINE

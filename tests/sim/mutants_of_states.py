@@ -4,20 +4,20 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorumlog.broker.broker import Broker
 from quorumlog.log import state_snapshot
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind
 from quorumlog.log.log import Log
-from quorumlog.partition.client_state import EMPTY
-from quorumlog.partition.client_state_commands import RaiseFence
-from quorumlog.partition.leader import ClientStateHandler
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.producers import ProducerTable
-from quorumlog.partition.start_command import StartCommand
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.replication.trimmer import Trimmer
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.partition.client_state import EMPTY
+from quorumlog.server.partition.client_state_commands import RaiseFence
+from quorumlog.server.partition.leader import ClientStateHandler
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.producers import ProducerTable
+from quorumlog.server.partition.start_command import StartCommand
 from sim.mutant import Mutant
 from sim.swarm import LONG_MEMORY_S, Swarm
 

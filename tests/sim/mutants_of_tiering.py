@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from quorumlog.errors import Unavailable
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.storage import ObjectStorage
-from quorumlog.partition.uploaded import UploadedRecords
-from quorumlog.tiering import erasure
-from quorumlog.tiering.uploads import UploadReconciler
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.storage import ObjectStorage
+from quorumlog.server.partition.uploaded import UploadedRecords
+from quorumlog.server.tiering import erasure
+from quorumlog.server.tiering.uploads import UploadReconciler
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.fetcher import Fetcher
-from quorumlog.kafka.groups.positions import Positions
 from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.reading.aborted import AbortedRanges
-from quorumlog.partition.transactions import Transactions
 from quorumlog.protocol.transaction_keys import ENDING
-from quorumlog.transactions import led_table, pending_offsets, rules
-from quorumlog.transactions.coordinator import Confirmed
-from quorumlog.transactions.ends import Ends
+from quorumlog.server.broker.fetcher import Fetcher
+from quorumlog.server.kafka.groups.positions import Positions
+from quorumlog.server.partition.transactions import Transactions
+from quorumlog.server.transactions import led_table, pending_offsets, rules
+from quorumlog.server.transactions.coordinator import Confirmed
+from quorumlog.server.transactions.ends import Ends
 from sim.kafka.seeds import COMPACTED, KEPT
 from sim.mutant import Edit, Mutant
 from sim.mutants_of_kafka import returns, returns_at_once, with_only

@@ -9,22 +9,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from quorumlog.access.gate import Gate
+from quorumlog._shared.net.peer_calls import Introduction, PeerCalls
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.retention import RetentionConfig
-from quorumlog.control.controller import Controller
-from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import NotLeader, OutcomeUnknown, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.config import LogConfig
-from quorumlog.metadata.levels import NEWEST
-from quorumlog.metadata.state import MetadataState
-from quorumlog.net.peer_calls import Introduction, PeerCalls
-from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
-from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
 from quorumlog.replication import saved_state
@@ -34,6 +24,16 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.control.controller import Controller
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
+from quorumlog.server.metadata.levels import NEWEST
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.core import CoreConfig, Executors, NodeCore, Resources
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from quorumlog.types import Index, NodeId, RaftGroupId
 from sim.clock import SimClock
 from sim.disk import SimDisk, SimulatedCrash
@@ -183,7 +183,7 @@ class SimNode:
         self.address = address
         self.rng = rng
         self.disk = SimDisk(random.Random(rng.random()), world.settings.disk_bytes)
-        # A real node does this before it opens a group (quorumlog.node.storage).
+        # A real node does this before it opens a group (quorumlog.server.node.storage).
         self.disk.make_directory(DATA_DIRECTORY)
         GroupList(self.disk, DATA_DIRECTORY).rebuild(is_complete=True)
         self.clock = SimClock.drawn(

@@ -3,7 +3,7 @@
 import inspect
 import random
 
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from sim.executor import IN_THREAD
 from sim.history import Violation
 from sim.process import PROCESS
@@ -36,7 +36,7 @@ class PageCache:
 def _caller_in_product() -> str | None:
     """The function that has called the log. None: it is a checker, in a callback of the node."""
     frame = inspect.currentframe()
-    below = (__name__, "sim.disk", "quorumlog.log.", "quorumlog.runtime.", "contextlib")
+    below = (__name__, "sim.disk", "quorumlog.log.", "quorumlog._base.runtime.", "contextlib")
     while frame.f_globals["__name__"].startswith(below):
         frame = frame.f_back
     module = frame.f_globals["__name__"]

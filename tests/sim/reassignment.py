@@ -7,12 +7,12 @@ from typing import Protocol
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
-from quorumlog.metadata._pb import metadata_pb2 as pb
-from quorumlog.metadata.events import Change, PartitionAdded, PartitionChanged
-from quorumlog.metadata.model import MembershipStatus
-from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
+from quorumlog.server.metadata._pb import metadata_pb2 as pb
+from quorumlog.server.metadata.events import Change, PartitionAdded, PartitionChanged
+from quorumlog.server.metadata.model import MembershipStatus
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop

@@ -5,7 +5,6 @@ import asyncio
 from contextlib import suppress
 from unittest.mock import patch
 
-from quorumlog.cleaning import aborted
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
@@ -15,6 +14,7 @@ from quorumlog.log.segments.paths import index_path_of
 from quorumlog.replication.catch_up.messages import COPY_QUESTION, is_repair_message
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.core.members import Members
+from quorumlog.server.cleaning import aborted
 from quorumlog.types import RecordData
 from sim.holes import stored_segments
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of

@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from quorumlog.control.placement.reassignment import has_caught_up
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.replication.core.messages import VoteRequest
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica
+from quorumlog.server.control.placement.reassignment import has_caught_up
 from quorumlog.types import NodeId
 from sim.history import GroupHistory, Violation
 from sim.holes import Holes

@@ -14,13 +14,13 @@ from typing import Final, Generic
 import grpc
 from google.protobuf.message import Message
 
-from quorumlog.access.callers import Caller, Credentials
+from quorumlog._base.ports import Clock
+from quorumlog._shared.net.rpc_status import error_from_rpc, status_of
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
-from quorumlog.net.rpc_status import error_from_rpc, status_of
-from quorumlog.ports import Clock
+from quorumlog.server.access.callers import Caller, Credentials
 from sim.clock import SimClock
 from sim.network import SimNetwork
 from sim.pipe import Pipe

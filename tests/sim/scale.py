@@ -14,13 +14,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.client.client import AsyncClient
-from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
 from quorumlog.types import METADATA_GROUP, NodeId
 from sim.executor import ExecutorSpeed
 from sim.faults import QUIET_LINK

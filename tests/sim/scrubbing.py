@@ -3,11 +3,11 @@
 import asyncio
 from typing import Final
 
+from quorumlog._base.ports import Clock, Executor
 from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.inspection.scrubber import Scrubber
-from quorumlog.node.scrubbing import error_of
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.host import GroupHost
+from quorumlog.server.node.scrubbing import error_of
 from sim.disk import SimDisk
 
 _FAST: Final = 1 << 40
@@ -25,7 +25,7 @@ async def scrub_forever(
     host: GroupHost, disk: SimDisk, clock: Clock, executor: Executor, pause_s: float
 ) -> None:
     """Check all segments, and report each damaged place in each pass, as
-    ``quorumlog.node.scrubbing`` does in a thread."""
+    ``quorumlog.server.node.scrubbing`` does in a thread."""
     while True:
         await asyncio.sleep(pause_s)
         for group in sorted(host.replicas):

@@ -15,15 +15,15 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorumlog.api.reading import tail_encoder
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.retention import RetentionConfig
-from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
+from quorumlog.server.node.identity import Identity
 from quorumlog.types import NodeId, RaftGroupId
 from sim.campaign import SeedFailed
 from sim.checkers import Checker

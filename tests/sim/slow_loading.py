@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.node.core import NodeCore
 from quorumlog.replication.core.messages import TimeoutNow
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica
+from quorumlog.server.node.core import NodeCore
 from sim.history import Violation
 from sim.swarm import Swarm, rng_for
 

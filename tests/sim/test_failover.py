@@ -12,13 +12,13 @@ from itertools import pairwise
 
 import pytest
 
-from quorumlog.broker import leader_relay
 from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
-from quorumlog.metadata import proposer
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.leader_watch import LeaderWatch, Wait
+from quorumlog.server.broker import leader_relay
+from quorumlog.server.metadata import proposer
 from sim import rpc
 from sim.mutant import Edit, Mutant
 from sim.process import Process

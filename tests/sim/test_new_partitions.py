@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.admin import new_partitions
+from quorumlog.server.admin import new_partitions
 from sim.simulation import Simulation
 from sim.swarm import Swarm
 

@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.control.placement.balance import BalanceReconciler
-from quorumlog.metadata.state import MetadataState
+from quorumlog.server.control.placement.balance import BalanceReconciler
+from quorumlog.server.metadata.state import MetadataState
 from sim.campaign import SeedFailed
 from sim.operations import OPERATION_SEEDS
 from sim.simulation import Simulation, swarm_of

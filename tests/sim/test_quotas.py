@@ -4,9 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.access.quotas.rates import TokenBucket
-from quorumlog.access.quotas.storage import Storage
-from quorumlog.metadata.quotas import Quotas
+from quorumlog.server.access.quotas.rates import TokenBucket
+from quorumlog.server.access.quotas.storage import Storage
+from quorumlog.server.metadata.quotas import Quotas
 from sim.campaign import SeedFailed
 from sim.quotas import QUOTA_SEEDS
 from sim.simulation import run, swarm_of

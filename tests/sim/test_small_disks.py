@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.status.room import DiskRoom
+from quorumlog.server.status.room import DiskRoom
 from sim.history import Violation
 from support.small_moves import PARTITION_BYTES, SmallDisks
 

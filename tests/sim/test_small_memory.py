@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.groups import read_ahead, reading
-from quorumlog.partition import key_index, key_memory
+from quorumlog._base.runtime.budgets import Budgets
 from quorumlog.replication import batch_memory, pipeline
-from quorumlog.runtime.budgets import Budgets
+from quorumlog.server.groups import read_ahead, reading
+from quorumlog.server.partition import key_index, key_memory
 from sim.groups.workload import with_members
 from sim.simulation import Simulation, run
 from sim.swarm import Swarm

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.metadata import placement
+from quorumlog.server.metadata import placement
 from sim.campaign import SeedFailed
 from sim.simulation import Simulation, swarm_of
 from sim.workers import WORKER_SEEDS

@@ -10,13 +10,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from quorumlog._base.ports import StoredObject
 from quorumlog.backups.cluster.catalogs import Starts
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
-from quorumlog.partition.bucket.catalog import Catalog, is_of_a_catalog
-from quorumlog.partition.bucket.objects import Extent, decode_block, decode_head, head_size
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.ports import StoredObject
+from quorumlog.server.partition.bucket.catalog import Catalog, is_of_a_catalog
+from quorumlog.server.partition.bucket.objects import Extent, decode_block, decode_head, head_size
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from sim.history import GroupHistory, Violation, is_compacted
 from sim.loop import SimLoop
 from sim.machine_faults import with_small_disks, with_wrong_clocks

@@ -22,8 +22,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Kind
-from quorumlog.metadata.events import Change, PartitionAdded
-from quorumlog.metadata.state import MetadataState
+from quorumlog.server.metadata.events import Change, PartitionAdded
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop

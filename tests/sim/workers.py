@@ -8,9 +8,9 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.admin.worker_count import WorkerCount
 from quorumlog.client.client import AsyncClient
 from quorumlog.protocol.workers import number_of
+from quorumlog.server.admin.worker_count import WorkerCount
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.machines import Machines

@@ -3,12 +3,12 @@
 from itertools import count
 from types import SimpleNamespace
 
-from quorumlog.kafka.groups.migration import ClassicMembers
-from quorumlog.kafka.groups.rebalance import Group
-from quorumlog.kafka.groups.seated import JOINS, Heartbeat, SeatedGroup
-from quorumlog.kafka.groups.seats import Seats
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
+from quorumlog.server.kafka.groups.migration import ClassicMembers
+from quorumlog.server.kafka.groups.rebalance import Group
+from quorumlog.server.kafka.groups.seated import JOINS, Heartbeat, SeatedGroup
+from quorumlog.server.kafka.groups.seats import Seats
 
 LEASE = 1
 

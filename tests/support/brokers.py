@@ -7,27 +7,27 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from types import SimpleNamespace
 
-from quorumlog.access.callers import LOCAL_CALLER
-from quorumlog.access.gate import Gate
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS
+from quorumlog._base.runtime.memory_disk import MemoryDisk
+from quorumlog._shared.net.peer_calls import Introduction, PeerCalls
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.retention import RetentionConfig
-from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.config import LogConfig
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.levels import NEWEST
-from quorumlog.net.peer_calls import Introduction, PeerCalls
-from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.ports import Member, MemberState
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS
-from quorumlog.runtime.memory_disk import MemoryDisk
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.levels import NEWEST
+from quorumlog.server.node.core import CoreConfig, Executors, NodeCore, Resources
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from quorumlog.types import METADATA_GROUP
 from sim.key_stores import SimKeyStores
 from support.handler_calls import as_received, settle

@@ -6,8 +6,8 @@ from datetime import timedelta
 from pathlib import Path
 
 from quorumlog import Tls
-from quorumlog.net.tls.authority import Authority
-from quorumlog.net.tls.settings import VARIABLES
+from quorumlog._shared.net.tls.authority import Authority
+from quorumlog._shared.net.tls.settings import VARIABLES
 
 VALID = timedelta(days=1)
 EXPIRED = timedelta(minutes=-1)

@@ -29,14 +29,14 @@ _ESTIMATES_S: Final = {
     "tests/sim/test_kafka.py": 35,
     "tests/sim/test_transactions.py": 35,
     "tests/backups/cluster/test_object_storage_commands.py": 30,
-    "tests/tiering/test_with_s3.py": 30,
+    "tests/server/tiering/test_with_s3.py": 30,
     "tests/docs/test_tutorial.py": 30,
     "tests/deploy/test_helm.py": 30,
     "tests/deploy/": 15,
-    "tests/kafka/test_exactly_once.py": 60,
-    "tests/kafka/test_franz_go.py": 60,
-    "tests/kafka/test_librdkafka.py": 100,
-    "tests/kafka/": 10,
+    "tests/server/kafka/test_exactly_once.py": 60,
+    "tests/server/kafka/test_franz_go.py": 60,
+    "tests/server/kafka/test_librdkafka.py": 100,
+    "tests/server/kafka/": 10,
     "tests/systems/": 15,
     "tests/year/": 8,
     "tests/cluster/": 8,
@@ -49,10 +49,13 @@ _ESTIMATES_S: Final = {
 """The seconds of a slow test, by the first entry that its id begins with. Correct an entry if the
 added tests take much longer than the budget."""
 
+_WINGS: Final = ("server", "_shared", "_base")
+_BROKER_FOLDERS: Final = [name.removeprefix("server.") for name in BROKER_PACKAGES]
+
 _ALSO_TESTED_IN: Final = {
     "log": ("sim", "year", "upgrade"),
     "replication": ("sim", "cluster", "year"),
-    **dict.fromkeys(BROKER_PACKAGES, ("broker", "sim", "cluster", "year", "upgrade")),
+    **dict.fromkeys(_BROKER_FOLDERS, ("broker", "sim", "cluster", "year", "upgrade")),
     "node": ("cluster", "year", "upgrade"),
     "backups": ("sim", "year"),
     "api": ("cluster", "upgrade"),
@@ -68,7 +71,6 @@ _ALSO_TESTED_IN: Final = {
 """The folders of tests that a package needs, beside the folder of its own name."""
 
 _SAFETY_FACTOR: Final = 3
-_SAFETY_FOLDERS: Final = {"year", *(path.split("/")[0] for path in DATA_SAFETY)}
 
 
 def git(root: Path, *arguments: str) -> str:
@@ -79,8 +81,12 @@ def git(root: Path, *arguments: str) -> str:
 
 
 def folder_of(path: str) -> str:
-    """The package of a source file, or the folder of a test. Both have the same name."""
-    return path.removeprefix("src/quorumlog/").removeprefix("tests/").split("/")[0]
+    """The package of a source file, or the folder of a test, without its wing."""
+    parts = path.removeprefix("src/quorumlog/").removeprefix("tests/").split("/")
+    return parts[1] if parts[0] in _WINGS else parts[0]
+
+
+_SAFETY_FOLDERS: Final = {"year", *map(folder_of, DATA_SAFETY)}
 
 
 def changed_folders(root: Path, base: str | None) -> dict[str, Fraction]:

@@ -7,15 +7,15 @@ from collections import Counter
 from itertools import count
 from types import SimpleNamespace
 
-from quorumlog.access.callers import LOCAL_CALLER
-from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.client.reports.object_check import check_all_objects
 from quorumlog.errors import Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from quorumlog.types import RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers

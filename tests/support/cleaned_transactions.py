@@ -4,15 +4,15 @@ import asyncio
 import copy
 import random
 
-from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
-from quorumlog.partition.bucket.objects import decode_blocks, decode_head, head_size
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.partition.values import Earliest
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.partition.bucket.objects import decode_blocks, decode_head, head_size
+from quorumlog.server.partition.bucket.storage import TieringConfig
+from quorumlog.server.partition.values import Earliest
 from sim.disk import SimDisk
 from sim.tiering import SimBucket
 from support.brokers import _DIRECTORY, Brokers, _Node

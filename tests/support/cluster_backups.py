@@ -17,7 +17,7 @@ from quorumlog.log.backup.destination import Destination
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.records import decode_records
-from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from sim.disk import SimDisk
 from sim.process import Process
 from sim.restore.over_the_network import SimBucket

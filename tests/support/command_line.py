@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from quorumlog.runtime.system import environment_without_settings
+from quorumlog._base.runtime.system import environment_without_settings
 from support.forked_command import run_forked
 
 COMMAND = (sys.executable, "-m", "quorumlog")

@@ -4,8 +4,8 @@ import re
 import shlex
 
 from quorumlog import Client
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.segments.mark import MarkPages
-from quorumlog.runtime.system import SystemDisk
 from support.command_line import run
 from support.waiting import wait_for
 

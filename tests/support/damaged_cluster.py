@@ -8,9 +8,9 @@ from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import HEADER_SIZE, Kind, decode_header, iterate_batches
 from quorumlog.log.format.records import parse_records
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.catch_up.messages import COPY_ANSWER
 from quorumlog.replication.catch_up.resync import is_recovering, quarantined_directories
+from quorumlog.server.partition.machine import PartitionMachine
 from support.replica_cluster import GROUP, Cluster, draft
 from support.waiting import until
 

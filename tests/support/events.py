@@ -7,7 +7,7 @@ from typing import Any
 
 import structlog
 
-from quorumlog.runtime.logger import PROCESSORS
+from quorumlog._base.runtime.logger import PROCESSORS
 
 
 @contextmanager

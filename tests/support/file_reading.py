@@ -5,10 +5,10 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
+from quorumlog.cli.files.formats import format_of, read
+from quorumlog.cli.files.rows import ReadOptions
+from quorumlog.cli.files.source import Source
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.formats import format_of, read
-from quorumlog.files.rows import ReadOptions
-from quorumlog.files.source import Source
 from quorumlog.log.format.records import record_data
 from quorumlog.types import RecordData
 

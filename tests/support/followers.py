@@ -8,9 +8,9 @@ from uuid import uuid4
 import grpc
 import h11
 
+from quorumlog._shared.net.channels import open_channel
+from quorumlog._shared.permissions.tokens import bearer
 from quorumlog.log.format.batch import Kind, iterate_batches
-from quorumlog.net.channels import open_channel
-from quorumlog.permissions.tokens import bearer
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import DEFAULT_TOPIC

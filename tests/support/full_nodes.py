@@ -4,8 +4,8 @@ import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import patch
 
-from quorumlog.runtime import admission
-from quorumlog.runtime.admission import RUNNING_WEIGHT, AdmissionControl, Ticket
+from quorumlog._base.runtime import admission
+from quorumlog._base.runtime.admission import RUNNING_WEIGHT, AdmissionControl, Ticket
 
 
 @asynccontextmanager

@@ -5,10 +5,10 @@ import json
 from types import SimpleNamespace
 
 from quorumlog import Reject, Unavailable
-from quorumlog.access.callers import Caller, Credentials
-from quorumlog.gateway.services import GatewayServices
-from quorumlog.handlers.failures import postponement
+from quorumlog._shared.handlers.failures import postponement
 from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.server.access.callers import Caller, Credentials
+from quorumlog.server.gateway.services import GatewayServices
 from support.coordinators import new_client
 
 

@@ -4,9 +4,9 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
-from quorumlog.ports import Member, MemberState
 
 Start = Callable[..., Awaitable[Gossip]]
 """The type of the fixture ``start``."""

@@ -12,10 +12,10 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
-from quorumlog.net.addresses import parse_address
 
 _PATIENCE_S: Final = 60.0
 

@@ -7,10 +7,10 @@ from typing import Final
 
 import grpc
 
-from quorumlog.access.gate import Gate
+from quorumlog._base.runtime.metrics import RequestMetrics
 from quorumlog.api.serving.grpc_handlers import handler_of
 from quorumlog.api.serving.methods import Method
-from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.server.access.gate import Gate
 
 _GRACE_S: Final = 0.05
 

@@ -7,9 +7,9 @@ from typing import Any
 import grpc
 import pytest
 
+from quorumlog._shared.net.rpc_status import TrailingMetadata, error_from_rpc, status_of
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex
 from quorumlog.errors import QuorumlogError
-from quorumlog.net.rpc_status import TrailingMetadata, error_from_rpc, status_of
 from sim.loop import SimLoop
 
 

@@ -6,8 +6,8 @@ import inspect
 from collections import deque
 from contextlib import suppress
 
-from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.server.access.callers import LOCAL_CALLER
 from support.handler_calls import as_received
 
 

@@ -14,16 +14,16 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 
+from quorumlog._base.ports import MemberState
 from quorumlog.client.client import AsyncClient
-from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.log.format.batch import Draft, iterate_batches, join_batches
 from quorumlog.log.format.records import decode_records, encode_body
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.state import MetadataState
-from quorumlog.ports import MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.replication.core.config import RaftConfig
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP, RecordData
 from support.brokers import CLUSTER_ID, Brokers
 from support.compacted_batches import compacted

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import h11
 from jsonschema import Draft202012Validator
 
-from quorumlog.http.openapi import describe
-from quorumlog.http.routes import ROUTES
-from quorumlog.net.addresses import parse_address
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog.server.http.openapi import describe
+from quorumlog.server.http.routes import ROUTES
 
 
 def _closed(value: Any) -> Any:

@@ -5,9 +5,9 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 from quorumlog import AsyncClient
-from quorumlog.access.callers import LOCAL_CALLER
-from quorumlog.metadata.levels import NEWEST
-from quorumlog.node.ports.own_clients import OwnConnection
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.metadata.levels import NEWEST
+from quorumlog.server.node.ports.own_clients import OwnConnection
 from support.brokers import Brokers
 from support.comparison.requests import code
 from support.kafka_wire import schema, session_of

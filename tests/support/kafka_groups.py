@@ -5,7 +5,7 @@ import random
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.kafka.ports import METHOD, KafkaPort
 from sim.process import Process
 from support.kafka_wire import Wire, schema

@@ -13,8 +13,8 @@ from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
 from kio.serial import entity_writer
 
-from quorumlog.kafka.wire import messages
-from quorumlog.kafka.wire.messages.fetch import FetchPartition, FetchRequest
+from quorumlog.server.kafka.wire import messages
+from quorumlog.server.kafka.wire.messages.fetch import FetchPartition, FetchRequest
 
 
 def _request_class(name):

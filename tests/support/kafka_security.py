@@ -4,7 +4,7 @@ import hashlib
 import hmac
 from base64 import b64decode, b64encode
 
-from quorumlog.kafka.requests.alter_user_scram_credentials import _token
+from quorumlog.server.kafka.requests.alter_user_scram_credentials import _token
 from support.kafka_wire import schema
 
 SHA_256, SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"

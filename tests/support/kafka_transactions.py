@@ -3,8 +3,8 @@
 import asyncio
 from datetime import timedelta
 
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, SHARED_GROUPS
+from quorumlog.server.kafka.wire.codes import Code
 from support.kafka_batches import Sent, built, repaired
 from support.kafka_groups import find, wire_to
 from support.kafka_wire import schema

@@ -9,11 +9,11 @@ from importlib import import_module
 from kafka.record.memory_records import MemoryRecords, MemoryRecordsBuilder
 from kio.serial import entity_reader, entity_writer
 
-from quorumlog.access.callers import Credentials
-from quorumlog.kafka.call import KafkaNode
-from quorumlog.kafka.cluster import Cluster
-from quorumlog.kafka.session import Session
-from quorumlog.kafka.stream import Stream
+from quorumlog.server.access.callers import Credentials
+from quorumlog.server.kafka.call import KafkaNode
+from quorumlog.server.kafka.cluster import Cluster
+from quorumlog.server.kafka.session import Session
+from quorumlog.server.kafka.stream import Stream
 from support.kafka_batches import readable
 
 

@@ -3,9 +3,9 @@
 from contextlib import closing
 from pathlib import Path
 
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.store import DamagedIndex
-from quorumlog.runtime.system import SystemDisk
 
 MANY = 1 << 40
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.cleaning import compaction
+from quorumlog.server.cleaning import compaction
 
 
 def remove_last_tombstones(patch: pytest.MonkeyPatch) -> None:

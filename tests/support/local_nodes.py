@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import quorumlog
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.node import Node
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.node import Node
 from support.waiting import until
 
 

@@ -5,15 +5,15 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Protocol
 
-from quorumlog.control.liveness import FailureDetector
-from quorumlog.metadata._pb import metadata_pb2 as pb
-from quorumlog.metadata.commands import raise_for
-from quorumlog.metadata.placement import PickNode
-from quorumlog.metadata.state import MetadataState
-from quorumlog.ports import Member, MemberState
-from quorumlog.status.gossip_view import GossipView
-from quorumlog.status.reports.usage import Usage
-from quorumlog.status.room import DiskRoom, moving_partitions
+from quorumlog._base.ports import Member, MemberState
+from quorumlog.server.control.liveness import FailureDetector
+from quorumlog.server.metadata._pb import metadata_pb2 as pb
+from quorumlog.server.metadata.commands import raise_for
+from quorumlog.server.metadata.placement import PickNode
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.status.gossip_view import GossipView
+from quorumlog.server.status.reports.usage import Usage
+from quorumlog.server.status.room import DiskRoom, moving_partitions
 from quorumlog.types import NodeId
 
 

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.broker.limits import Limits
 from quorumlog.client.models import in_partition
-from quorumlog.kafka.batches import incoming
 from quorumlog.log.format.batch import CODEC_ZSTD, Batch, Draft, Kind
 from quorumlog.log.format.compression import compress
 from quorumlog.log.format.records import decode_records, encode_body, encode_versions
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming
 from quorumlog.types import RecordData, given_time_ms
 from support.kafka_batches import Sent, built, finished
 

@@ -10,24 +10,24 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.limits import Limits
-from quorumlog.cleaning.retention import RetentionConfig
-from quorumlog.control.leaders.leader_balance import BalanceConfig
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
-from quorumlog.metadata._pb import metadata_pb2 as pb
-from quorumlog.metadata.commands import raise_for
-from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.cleaning.retention import RetentionConfig
+from quorumlog.server.control.leaders.leader_balance import BalanceConfig
+from quorumlog.server.metadata._pb import metadata_pb2 as pb
+from quorumlog.server.metadata.commands import raise_for
+from quorumlog.server.metadata.model import PartitionInfo
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, RecordData
 from sim.checkers import Checker
 from sim.executor import ExecutorSpeed

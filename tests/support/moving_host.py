@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 
-from quorumlog.net.channels import CLIENT_OPTIONS, RESOLVE_AGAIN_S, NodeChannel
+from quorumlog._shared.net.channels import CLIENT_OPTIONS, RESOLVE_AGAIN_S, NodeChannel
 
 _PORT = 7400
 _ABSENT_S = 6.0

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorumlog import Tls
-from quorumlog.net.tls.settings import NODE_NAME
+from quorumlog._shared.net.tls.settings import NODE_NAME
 
 _CURVE = "EC -pkeyopt ec_paramgen_curve:"
 KEYS = {

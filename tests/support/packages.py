@@ -3,16 +3,16 @@
 from typing import Final
 
 BROKER_PACKAGES: Final = (
-    "access",
-    "admin",
-    "broker",
-    "cleaning",
-    "control",
-    "groups",
-    "metadata",
-    "partition",
-    "status",
-    "tiering",
-    "transactions",
+    "server.access",
+    "server.admin",
+    "server.broker",
+    "server.cleaning",
+    "server.control",
+    "server.groups",
+    "server.metadata",
+    "server.partition",
+    "server.status",
+    "server.tiering",
+    "server.transactions",
 )
 """The layers between the services and the engines: what a node does for its clients."""

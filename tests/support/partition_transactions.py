@@ -2,11 +2,11 @@
 
 from itertools import count
 
-from quorumlog.broker.limits import Limits
-from quorumlog.kafka.batches import incoming
 from quorumlog.log.format.kafka.work import at_once
 from quorumlog.log.format.transaction_end import TransactionEnd
-from quorumlog.partition.transactions import Confirmation
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming
+from quorumlog.server.partition.transactions import Confirmation
 from support.kafka_transactions import transactional_batch
 
 _REVISIONS = count(1)

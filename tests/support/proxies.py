@@ -17,8 +17,8 @@ import grpc
 import pytest
 
 from quorumlog import Tls
-from quorumlog.net import channels
-from quorumlog.net.addresses import parse_address
+from quorumlog._shared.net import channels
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.testing.ports import reserve_port, text_of
 from support.waiting import wait_for
 

@@ -19,7 +19,7 @@ FAULTS: Final = (
     "replication/test_lockstep.py",
     "sim/test_simulation.py",
     # A leader that is cut off, and real nodes that are killed.
-    "broker/test_deposed_leader.py",
+    "server/broker/test_deposed_leader.py",
     "cluster/test_chaos.py",
     "cluster/test_three_nodes.py",
 )
@@ -31,8 +31,8 @@ DATA_SAFETY: Final = (
     "log/",
     "replication/",
     # The state that is built from a log: producers, transactions, keys.
-    "partition/",
-    "tables/",
+    "server/partition/",
+    "_shared/tables/",
     "backups/test_consistent_restore.py",
     # The data of earlier releases.
     "upgrade/test_released_",
@@ -44,8 +44,8 @@ MAIN_PATHS: Final = (
     "api/reading/test_record_streams.py",
     "api/writing/",
     "backups/cluster/test_restoring.py",
-    "cleaning/test_compaction.py",
-    "cleaning/test_retention.py",
+    "server/cleaning/test_compaction.py",
+    "server/cleaning/test_retention.py",
     "cli/records/test_produce_and_consume.py",
     "client/consuming/test_checkpoints.py",
     "client/consuming/test_consumer.py",
@@ -56,10 +56,10 @@ MAIN_PATHS: Final = (
     "eventstore/test_aggregates.py",
     "eventstore/test_streams.py",
     "eventstore/test_subscriptions.py",
-    "kafka/test_clients.py",
+    "server/kafka/test_clients.py",
     "local/test_contract.py",
-    "metadata/",
-    "node/test_identity.py",
+    "server/metadata/",
+    "server/node/test_identity.py",
     # These are cheap, and a change anywhere can break them.
     "docs/test_examples.py",
     "docs/test_generated_pages.py",

@@ -9,7 +9,7 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from quorumlog import Node, NodeConfig
-from quorumlog.net.addresses import parse_address
+from quorumlog._shared.net.addresses import parse_address
 
 
 def node_in(directory: Path, **settings: Any) -> Node:

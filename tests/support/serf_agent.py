@@ -13,9 +13,9 @@ from typing import IO, Any
 import pytest
 
 from examples.local_cluster import free_address
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
-from quorumlog.ports import MemberState
 from support.gossip_members import start_gossip
 
 LIMIT_S = 40.0

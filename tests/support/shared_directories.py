@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.protocol.shared_directory import LOCK_NAME, signature
-from quorumlog.runtime.system import SystemDisk
 from support.waiting import wait_for
 
 

@@ -10,11 +10,11 @@ import sys
 from functools import partial
 from http import HTTPStatus
 
-from quorumlog.broker.response_memory import ResponseMemory
-from quorumlog.net.http_server.messages import HttpLimits, Response
-from quorumlog.net.http_server.server import HttpServer
-from quorumlog.net.tcp_streams.connection import TcpConnection
-from quorumlog.node.ports.http_memory import HttpMemory
+from quorumlog._shared.net.http_server.messages import HttpLimits, Response
+from quorumlog._shared.net.http_server.server import HttpServer
+from quorumlog._shared.net.tcp_streams.connection import TcpConnection
+from quorumlog.server.broker.response_memory import ResponseMemory
+from quorumlog.server.node.ports.http_memory import HttpMemory
 
 
 def set_loopback(state: str) -> None:

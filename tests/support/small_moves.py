@@ -7,7 +7,7 @@ from typing import Final
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
-from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.types import NodeId, RaftGroupId, RecordData
 from sim.history import Violation
 from support.moving_cluster import SETTINGS, MovingCluster

@@ -6,7 +6,7 @@ import threading
 from contextlib import ExitStack, contextmanager
 from contextvars import Context
 
-from quorumlog.runtime.logger import Logger
+from quorumlog._base.runtime.logger import Logger
 from sim.loop import SimLoop
 
 _LIMIT_S = 60.0

@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from quorumlog.runtime.scheduler import SCHEDULERS, Scheduler
+from quorumlog._base.runtime.scheduler import SCHEDULERS, Scheduler
 
 
 def let_steps_take(duration_s: float) -> Scheduler:

@@ -17,11 +17,11 @@ from unittest.mock import patch
 
 import quorumlog
 from examples.local_cluster import LocalCluster, Place, free_address
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME, is_served
-from quorumlog.runtime.system import SystemDisk
 from support import store_program
 from support.command_line import succeed
 from support.concurrent_reads import concurrent_reads

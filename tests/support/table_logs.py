@@ -5,14 +5,14 @@ from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Any
 
+from quorumlog._base.runtime.scheduler import Work
+from quorumlog._shared.tables.rows import StoredRow
+from quorumlog._shared.tables.server import TableServer
+from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import NotLeader, QuorumlogError
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.replication.watermark import Watermark
-from quorumlog.runtime.scheduler import Work
-from quorumlog.tables.rows import StoredRow
-from quorumlog.tables.server import TableServer
-from quorumlog.tables.state import TableState
 from sim.clock import SimClock
 
 

@@ -1,14 +1,14 @@
 """The directory of a replica with transactions, written batch by batch without a node."""
 
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import TRANSACTIONAL, Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.format.transaction_end import TransactionEnd
 from quorumlog.log.log import Log
-from quorumlog.partition.producer_snapshot import AppliedBatch
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.partition.transaction_state import TransactionState
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.server.partition.producer_snapshot import AppliedBatch
+from quorumlog.server.partition.start_command import StartCommand
+from quorumlog.server.partition.transaction_state import TransactionState
 from quorumlog.types import RecordData
 
 

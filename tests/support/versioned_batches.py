@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from quorumlog.broker.limits import Limits
-from quorumlog.kafka.batches import incoming
 from quorumlog.log.format.batch import SPARSE, Draft, Kind, gap_batch
 from quorumlog.log.format.compression import shrink
 from quorumlog.log.format.records import encode_record, encode_sparse_body, encode_versions
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming
 from quorumlog.types import RecordData
 from support.kafka_batches import Sent, built, finished
 

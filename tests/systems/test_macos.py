@@ -14,8 +14,8 @@ import pytest
 
 import quorumlog
 from examples.local_cluster import serves
+from quorumlog._base.runtime import system
 from quorumlog.cli.dev import HTTP_PORT_ABOVE
-from quorumlog.runtime import system
 from support.command_line import COMMAND, environment_for
 from support.dev import Dev
 from support.systems import missing_on

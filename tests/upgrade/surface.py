@@ -39,7 +39,7 @@ _PACKAGES = (
 )
 _FURTHER_PACKAGES = ("quorumlog.backups", "quorumlog.discovery")
 """They are public only as far as their guides describe them."""
-_PACKAGES_WITH_PROTOCOLS = ("protocol", "api", "log", "tables")
+_PACKAGES_WITH_PROTOCOLS = ("protocol", "api", "log", "tables", "_shared.tables")
 _ALSO_RETURNED = {
     "quorumlog.log.cleaning.compaction": ("CompactionReport",),
     "quorumlog.client.admin.permissions": ("Permissions", "SyncPermissions"),
@@ -155,7 +155,7 @@ def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
     for name in re.findall(r"[\w.]+", str(annotation)):
         module, _, last = name.rpartition(".")
         if module == "lazy":
-            module = "quorumlog.lazy"
+            module = importlib.import_module("quorumlog.lazy").__name__
         found = getattr(sys.modules.get(module or getattr(owner, "__module__", "")), last, None)
         if found is None and inspect.isfunction(function):
             found = _imported_later(function.__module__).get(last)
@@ -217,7 +217,7 @@ def _protocol_files() -> Iterator[FileDescriptor]:
     """The files with services, the files that they import, and that of the records in a batch."""
     root = Path(quorumlog.__file__).parent
     for package in _PACKAGES_WITH_PROTOCOLS:
-        for path in sorted(root.glob(f"{package}/_pb/*_pb2.py")):
+        for path in sorted(root.joinpath(*package.split(".")).glob("_pb/*_pb2.py")):
             file = importlib.import_module(f"quorumlog.{package}._pb.{path.stem}").DESCRIPTOR
             if file.services_by_name or path.stem == "record_pb2":
                 yield file
@@ -252,7 +252,10 @@ def _enums(owner: FileDescriptor | Descriptor) -> Iterator[tuple[str, Any]]:
 
 def _http() -> Iterator[tuple[str, Any]]:
     """Routes, their parameters, and the members of their JSON, which ``--json`` has too."""
-    package = "quorumlog." + ("http" if _module("quorumlog.http") else "http_api")
+    package = next(
+        (name for name in ("quorumlog.server.http", "quorumlog.http") if _module(name)),
+        "quorumlog.http_api",
+    )
     routes, openapi = _module(f"{package}.routes"), _module(f"{package}.openapi")
     if routes is None or openapi is None:
         return

@@ -9,7 +9,7 @@ from importlib.machinery import PathFinder
 import pytest
 
 import quorumlog
-from quorumlog._moved import MOVED, MovedModules
+from quorumlog._released.import_paths import MOVED, MovedModules
 
 
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
@@ -30,8 +30,8 @@ def test_an_old_package_has_the_names_that_it_had():
     from quorumlog.groups import keys, queue_state
     from quorumlog.node.backup import back_up_node
 
-    assert catalog.__name__ == "quorumlog.partition.bucket.catalog"
-    assert registry.__name__ == "quorumlog.tiering.registry"
+    assert catalog.__name__ == "quorumlog.server.partition.bucket.catalog"
+    assert registry.__name__ == "quorumlog.server.tiering.registry"
     assert keys.__name__ == "quorumlog.protocol.group_keys"
     assert queue_state is import_module("quorumlog.broker.groups.queue_state")
     assert back_up_node is quorumlog.back_up_node

@@ -8,11 +8,11 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Node, NodeConfig, Rule
-from quorumlog.groups.control import rows_of
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE, PACKED
-from quorumlog.transactions import limits
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.kafka.wire.codes import Code
+from quorumlog.server.transactions import limits
 from support.command_line import succeed
 from support.kafka_groups import delete, delete_offset
 from support.kafka_security import log_in, set_natively

@@ -10,8 +10,8 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
+from quorumlog._shared.net.channels import open_channel
 from quorumlog.eventstore import NewEvent
-from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
 from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
 from support.overtaken_reads import check_all_reads

@@ -6,8 +6,8 @@ import pytest
 
 from examples.local_cluster import LocalCluster
 from quorumlog import Client
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.replication.catch_up.resync import start_resync
-from quorumlog.runtime.system import SystemDisk
 from support.command_line import run, succeed, succeed_json
 from support.corrupt_nodes import (
     NO_BACKGROUND,

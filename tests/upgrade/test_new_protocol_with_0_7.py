@@ -11,8 +11,8 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Node, NodeConfig
-from quorumlog.kafka.groups.timing import SESSION
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.groups.timing import SESSION
+from quorumlog.server.kafka.wire.codes import Code
 from support.group_members import send
 from support.kafka_groups import (
     NewMember,

@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from quorumlog.groups.control import rows_of
-from quorumlog.groups.queue_state import QueueState
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol.group_keys import QueueSettings, Source
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.groups.queue_state import QueueState
 from upgrade.release import RELEASE_0_2, source_of
 
 SOURCE = Source("t", 1, 0)

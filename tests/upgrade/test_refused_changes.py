@@ -11,9 +11,9 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Client, __version__
+from quorumlog._shared.net.channels import open_channel
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent
-from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb.quorumlog_pb2_grpc import AdminStub
 from support.http_calls import Api

@@ -11,9 +11,9 @@ import pytest
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, Node, NodeConfig, Replicated
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import UnknownTopic
 from quorumlog.log.state_snapshot import read_snapshot
-from quorumlog.runtime.system import SystemDisk
 from upgrade.make_data import Ledger
 from upgrade.release import extract_data
 

@@ -10,6 +10,7 @@ import pytest
 
 import quorumlog
 from quorumlog import Client, KeyRing
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.reading import EncodedRecords
@@ -19,7 +20,6 @@ from quorumlog.log.key_index.runs.run import LongValue, Run, numbers_of
 from quorumlog.log.log import Log
 from quorumlog.log.positions.file import HEAD_BYTES, ROW_BYTES
 from quorumlog.log.segments.paths import flushes_of
-from quorumlog.runtime.system import SystemClock, SystemDisk
 from support.events import logged
 from upgrade.make_indexes import BATCH_EVENTS, EVENTS, KEYED, STREAMS, stream_of
 from upgrade.opening import running_node

@@ -10,11 +10,11 @@ import pytest
 from confluent_kafka import TopicPartition, admin
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.log.format.batch import CODEC_BOUNDED, CODEC_KAFKA, CODEC_PACKED, TRANSACTIONAL, Kind
 from quorumlog.log.inspection.dump import dump
 from quorumlog.log.state_snapshot import read_snapshot
-from quorumlog.runtime.system import SystemDisk
 from support.waiting import wait_for
 from upgrade.make_kafka import (
     JOURNALED,

@@ -11,10 +11,10 @@ from sqlalchemy import create_engine
 
 import quorumlog
 from quorumlog import JSON, Client, PermissionDenied, RecordData
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.outbox import Relay
 from quorumlog.projections import ProjectionRunner
-from quorumlog.runtime.system import SystemDisk
 from upgrade.make_layers import OUTBOX, PAID, TYPES, Registered, Shipped, payments
 from upgrade.opening import running_node, set_clock_to_day_after, values
 from upgrade.release import extract_data

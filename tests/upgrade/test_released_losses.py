@@ -9,9 +9,9 @@ import pytest
 
 import quorumlog
 from quorumlog import Client
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.log.state_snapshot import read_snapshot
-from quorumlog.runtime.system import SystemDisk
 from upgrade.make_losses import TOPICS, lost_ranges
 from upgrade.opening import running_node, values
 from upgrade.release import extract_data

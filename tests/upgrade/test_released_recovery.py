@@ -10,16 +10,16 @@ import pytest
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, Client, Node, NodeConfig
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.errors import WrongCluster
-from quorumlog.groups.control import rows_of
 from quorumlog.log.inspection.dump import dump
 from quorumlog.log.replica.commit_file import load_commits
-from quorumlog.node.joining.claims import check_not_claimed
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE, PACKED
 from quorumlog.replication.catch_up.generations import Generation, Loss
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.node.joining.claims import check_not_claimed
 from upgrade.make_recovery import PACKED_IDS, followed
 from upgrade.make_storage import send
 from upgrade.opening import running_node, set_clock_to_day_after, values

@@ -17,10 +17,10 @@ import pytest
 
 import quorumlog
 from quorumlog import Client, UnsafeChange
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.protocol.releases import release_of
-from quorumlog.runtime.system import SystemDisk
 from support.waiting import wait_for
 from upgrade.make_layers import TYPES
 from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send

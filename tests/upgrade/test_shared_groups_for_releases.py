@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from quorumlog import AsyncClient, Node, NodeConfig
-from quorumlog.kafka.groups import limits
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.groups import limits
+from quorumlog.server.kafka.wire.codes import Code
 from support.kafka_groups import commit, committed
 from support.kafka_wire import batch_of, connected
 from upgrade.release import RELEASE_0_2, RELEASE_0_3, environment_of

@@ -16,8 +16,10 @@ from random import Random
 import pytest
 
 import quorumlog
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.levels import (
+from quorumlog._base.runtime.system import SystemDisk
+from quorumlog.replication.catch_up.resync import ResyncMarker, read_marker, write_marker
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.levels import (
     LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
@@ -26,9 +28,7 @@ from quorumlog.metadata.levels import (
     check_level,
     raise_command,
 )
-from quorumlog.metadata.state import MetadataState
-from quorumlog.replication.catch_up.resync import ResyncMarker, read_marker, write_marker
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.metadata.state import MetadataState
 from upgrade import stored_formats
 from upgrade.release import (
     DOWNGRADES,
@@ -60,7 +60,7 @@ IGNORED_BY_RELEASE_0_6 = {"key finished/", "key letter-topic/", "key letters/", 
 DERIVED_FILES = {r'magic b"QLR\x01"', r'magic b"QLX\x01"'}
 """Release 0.6 never opens these, and they count only for the batches that they were made from."""
 
-IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}  # tests/node/repair/test_lost_events.py
+IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}  # tests/server/node/repair/test_lost_events.py
 
 IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
 

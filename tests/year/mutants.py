@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumlog.backups.cluster.restoring import node as restoring
-from quorumlog.control.purge import PurgeReconciler
 from quorumlog.replication.space_reserve import SpaceReserve
-from quorumlog.tiering import erasure
+from quorumlog.server.control.purge import PurgeReconciler
+from quorumlog.server.tiering import erasure
 from sim.mutant import Mutant
 from year.scenario import Script
 

@@ -17,10 +17,10 @@ import confluent_kafka
 import pytest
 
 from examples.local_cluster import free_address
+from quorumlog._base.ports import Bucket
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
+from quorumlog._shared.net.buckets.locations import open_bucket
 from quorumlog.client.client import AsyncClient
-from quorumlog.net.buckets.locations import open_bucket
-from quorumlog.ports import Bucket
-from quorumlog.runtime.system import SystemClock, SystemDisk
 from sim.history import Violation
 from support.command_line import COMMAND, environment_for
 from support.forked_command import popen, run_forked

@@ -25,6 +25,10 @@ from unittest.mock import patch
 
 import structlog
 
+from quorumlog._base.ports import Bucket
+from quorumlog._base.runtime import logger
+from quorumlog._base.runtime.system import SystemClock, SystemDisk, ThreadExecutor
+from quorumlog._shared.net.buckets.locations import open_bucket
 from quorumlog.backups import lost_nodes
 from quorumlog.cli import connect
 from quorumlog.cli import main as command_line
@@ -32,13 +36,9 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups import joining
 from quorumlog.eventstore import event_ids
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.net.buckets.locations import open_bucket
-from quorumlog.node import node
-from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.ports import Bucket
 from quorumlog.replication import trimmer
-from quorumlog.runtime import logger
-from quorumlog.runtime.system import SystemClock, SystemDisk, ThreadExecutor
+from quorumlog.server.node import node
+from quorumlog.server.partition.bucket.storage import TieringConfig
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from sim.executor import ExecutorSpeed, SimExecutor
@@ -48,7 +48,6 @@ from sim.restore.blocking import BlockingCall
 from sim.rpc import RpcFabric
 from sim.swarm import rng_for
 from sim.trace import Trace
-from support.packages import BROKER_PACKAGES
 from year import simulated_kafka
 from year.simulated_host import SOCKETS, SimHost, new_gossip_network, present_process
 from year.world import Ended
@@ -253,8 +252,8 @@ class SimulatedWorld:
 
 def _import_product() -> None:
     """A module that is imported during a run could keep a simulated part for later tests."""
-    packages = ("backups", "client", "coordination", "eventstore", "kafka", "log", "node")
-    for name in (*packages, *BROKER_PACKAGES):
+    packages = ("backups", "client", "coordination", "eventstore", "log", "server")
+    for name in packages:
         package = import_module(f"quorumlog.{name}")
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)

@@ -14,23 +14,23 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog._shared.net.peer_calls import introduction_of
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, QuorumlogError, Unavailable
-from quorumlog.kafka import listener
-from quorumlog.net.addresses import parse_address
-from quorumlog.net.peer_calls import introduction_of
-from quorumlog.node import node as node_module
-from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.main import exit_code_of
-from quorumlog.node.ports import kafka_port, server
-from quorumlog.node.workers.messages import Assignment, Others
-from quorumlog.node.workers.supervisor import Supervisor
-from quorumlog.node.workers.worker import FirstWorker, FurtherWorker
-from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.runtime.logger import get_logger
+from quorumlog.server.kafka import listener
+from quorumlog.server.node import node as node_module
+from quorumlog.server.node.config import NodeConfig, load_config
+from quorumlog.server.node.main import exit_code_of
+from quorumlog.server.node.ports import kafka_port, server
+from quorumlog.server.node.workers.messages import Assignment, Others
+from quorumlog.server.node.workers.supervisor import Supervisor
+from quorumlog.server.node.workers.worker import FirstWorker, FurtherWorker
 from sim.disk import SimDisk
 from sim.forming.simulated_gossip import SimGossip, SimGossipMembership
 from sim.kafka.ports import METHOD, Sessions

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from quorumlog.errors import Unavailable
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.clients import Connection
 from sim.kafka.ports import METHOD

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from quorumlog._base.ports import Bucket, Disk
 from quorumlog.client.client import AsyncClient
-from quorumlog.ports import Bucket, Disk
 
 MOST_WORKERS: Final = 3
 

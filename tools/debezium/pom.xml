@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Debezium's schema history for tests/kafka. tools/kafka.sh downloads it. It has a
+<!-- Debezium's schema history for tests/server/kafka. tools/kafka.sh downloads it. It has a
      directory of its own, so that Kafka Connect does not take it for a plug-in. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The producer of Flink's sink for tests/kafka. tools/kafka.sh downloads it. It uses
+<!-- The producer of Flink's sink for tests/server/kafka. tools/kafka.sh downloads it. It uses
      private parts of Kafka's client, so it needs the release that it was built with. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

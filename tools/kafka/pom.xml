@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!-- A Kafka broker for `make bench`, and Kafka's tools, Connect and Streams for
-     tests/kafka. tools/kafka.sh downloads them. -->
+     tests/server/kafka. tools/kafka.sh downloads them. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorumlog.bench</groupId>

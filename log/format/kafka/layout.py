@@ -12,8 +12,8 @@ the varints.
 import struct
 from typing import Final, NamedTuple
 
+from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.errors import InvalidBatch
-from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 
 PREFIX: Final = struct.Struct(">qiibI")

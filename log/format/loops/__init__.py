@@ -13,8 +13,8 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.runtime.cpython import is_subinterpreter
-from quorumlog.runtime.system import NO_EXTENSIONS
+from quorumlog._base.runtime.cpython import is_subinterpreter
+from quorumlog._base.runtime.system import NO_EXTENSIONS
 
 SUBJECTS: Final = (
     "decoding",

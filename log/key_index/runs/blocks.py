@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.ports import Disk, File
 from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.segments.cipher import NONCE_BYTES, TAG_BYTES, check_library
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import UNFINISHED_RUN_SUFFIX, name_of, parent_of
 from quorumlog.log.segments.segment_header import SALT_BYTES
-from quorumlog.ports import Disk, File
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

@@ -20,6 +20,7 @@ from itertools import chain
 from threading import Lock
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.key_index.runs import rows
 from quorumlog.log.key_index.runs.blocks import (
@@ -38,7 +39,6 @@ from quorumlog.log.segments.disk_errors import (
     shortage_of,
 )
 from quorumlog.log.segments.paths import flushes_of, is_run_name, run_name
-from quorumlog.ports import Disk
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

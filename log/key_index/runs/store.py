@@ -9,6 +9,8 @@ from math import inf, isqrt
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.errors import StorageError
 from quorumlog.log.format.indexed import Numbers
 from quorumlog.log.format.loops import key_index
@@ -36,8 +38,6 @@ from quorumlog.log.key_index.store import (
     Removals,
     RowBudget,
 )
-from quorumlog.ports import Disk
-from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from faststream.specification import AsyncAPI
 from pydantic import BaseModel, Field, SecretStr
 
 from quorumlog import InvalidArgument, RecordTooLarge, partition_of_key
-from quorumlog.net.tls.authority import Authority
+from quorumlog._shared.net.tls.authority import Authority
 from quorumlog.testing import MemoryNode
 from quorumlog_faststream import (
     QuorumlogBroker,

@@ -15,6 +15,8 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import (
     UnusableDirectory,
 )
@@ -30,13 +32,11 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     snapshot_index_of,
 )
-from quorumlog.metadata.levels import LEVEL_0_3
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.workers.directories import directory_of
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.runtime.durable_files import read_file
+from quorumlog.server.metadata.levels import LEVEL_0_3
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.workers.directories import directory_of
 from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"

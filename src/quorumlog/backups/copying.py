@@ -29,7 +29,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import quorumlog
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.subject_key_files import omitted_key_files
@@ -58,16 +62,12 @@ from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.state_snapshot import (
     load_newest,
 )
-from quorumlog.node.identity import Identity, IdentityFile
-from quorumlog.node.storage import has_used_bucket
-from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.server.node.identity import Identity, IdentityFile
+from quorumlog.server.node.storage import has_used_bucket
+from quorumlog.server.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, subclassable
 
 _MAX_NAMED: Final = 10

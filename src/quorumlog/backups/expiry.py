@@ -11,16 +11,16 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.quoting import command_line
 from quorumlog.backups.uploads import find_uploads
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata.model import Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.ports import Disk
 from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
-from quorumlog.quoting import command_line
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.catalog import Catalog
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

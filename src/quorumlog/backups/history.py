@@ -43,6 +43,8 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from quorumlog._shared.tables._pb import stored_pb2 as stored
+from quorumlog._shared.tables.rows import DELIVERED, PARTS, RESTORED, Row, decode_rows, number_in
 from quorumlog.backups.cut import UNKNOWN, Outline, Place, Reference
 from quorumlog.backups.kafka_transactions.traces import GroupTrace, PartitionTrace, TableTrace
 from quorumlog.backups.selection import Copy
@@ -50,25 +52,23 @@ from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
-from quorumlog.metadata.model import Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.client_state import ClientState, delivery_source
-from quorumlog.partition.client_state_commands import (
-    SetCheckpoint,
-    SetCheckpointWithRecords,
-    decode_client_state_command,
-    is_client_state_command,
-)
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.start_command import StartCommand
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import parse_tally_key, tally_in
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
-from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables.rows import DELIVERED, PARTS, RESTORED, Row, decode_rows, number_in
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.client_state import ClientState, delivery_source
+from quorumlog.server.partition.client_state_commands import (
+    SetCheckpoint,
+    SetCheckpointWithRecords,
+    decode_client_state_command,
+    is_client_state_command,
+)
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.start_command import StartCommand
 from quorumlog.types import RaftGroupId
 
 _POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()

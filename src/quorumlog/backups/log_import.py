@@ -21,11 +21,14 @@ from dataclasses import dataclass, field
 from os import PathLike
 from typing import Final
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
+from quorumlog._shared.tables.numbers import numbers_of, renumber
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
@@ -44,16 +47,13 @@ from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
-from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.snapshot import Contents
-from quorumlog.partition.compaction_state import NOT_COMPACTED, CompactionState
-from quorumlog.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.tables.commands import TOKENS_PER_TABLE
-from quorumlog.tables.numbers import numbers_of, renumber
+from quorumlog.server.control.key_indexes import FileKeyStores
+from quorumlog.server.metadata.model import PartitionInfo, Topic
+from quorumlog.server.metadata.snapshot import Contents
+from quorumlog.server.partition.compaction_state import NOT_COMPACTED, CompactionState
+from quorumlog.server.partition.start_command import StartCommand, repeats_transactions
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId, subclassable
 
 _SCRATCH: Final = "copy"

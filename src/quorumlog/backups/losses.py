@@ -12,16 +12,16 @@ a surviving node. A *move* gives a partition a replica on another node.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import ONLY_UPLOADED, Uploads, find_uploads, summary_of
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.left_out import LeftOut, warn_of
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.ports import Disk
-from quorumlog.runtime.logger import get_logger
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.catalog import Catalog
 
 _log = get_logger(__name__)
 

@@ -10,16 +10,16 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog._shared.net.tls.certificates import outgoing
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.errors import QuorumlogError, UnsafeChange
-from quorumlog.net.addresses import parse_address
-from quorumlog.net.tls.certificates import outgoing
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.identity import Seat
-from quorumlog.node.joining.gossip_settings import load_gossip_keys
-from quorumlog.node.ports.access import Access
-from quorumlog.node.ports.server import load_certificates
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.identity import Seat
+from quorumlog.server.node.joining.gossip_settings import load_gossip_keys
+from quorumlog.server.node.ports.access import Access
+from quorumlog.server.node.ports.server import load_certificates
 
 _CONNECT_TIMEOUT_S: Final = 3.0
 

@@ -14,34 +14,34 @@ from contextlib import closing
 from dataclasses import replace
 from hashlib import sha256
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.system import descriptor_limit
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.key_index.building import build_key_index
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata.capacity import PartitionCapacity, descriptors_of
-from quorumlog.metadata.growth import count_machines, with_target
-from quorumlog.metadata.levels import NEWEST
-from quorumlog.metadata.model import (
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.shared_directory import GROUPS_NAME
+from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import GroupList
+from quorumlog.server.control.key_indexes import FileKeyStores
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata.capacity import PartitionCapacity, descriptors_of
+from quorumlog.server.metadata.growth import count_machines, with_target
+from quorumlog.server.metadata.levels import NEWEST
+from quorumlog.server.metadata.model import (
     FIRST_KEEP_DELETED_S,
     LOCAL_ADDRESS,
     NodeInfo,
     PartitionInfo,
     Topic,
 )
-from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
-from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.releases import Level
-from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
-from quorumlog.replication.core.members import Members
-from quorumlog.replication.group_list import GroupList
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import descriptor_limit
+from quorumlog.server.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
 
 _log = get_logger(__name__)

@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
 from quorumlog.backups.contents import replay_metadata
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.following.follower import FollowedLog
@@ -23,15 +24,14 @@ from quorumlog.log.following.read_only import ReadOnlyDisk
 from quorumlog.log.journal.beside_node import is_running
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.identity import Identity, IdentityFile
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.catch_up.resync import has_replica
 from quorumlog.replication.group_list import UNKNOWN, decode_list, list_path_of
+from quorumlog.server.metadata.model import PartitionInfo, Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:

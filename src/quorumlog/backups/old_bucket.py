@@ -16,17 +16,17 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog._base.runtime.system import SystemDisk, ThreadExecutor
+from quorumlog._base.runtime.tasks import for_each
+from quorumlog._base.runtime.threads import ThreadPool
+from quorumlog._shared.net.buckets.locations import open_bucket, resolved_location
 from quorumlog.backups.uploads import Uploads
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Batch
-from quorumlog.net.buckets.locations import open_bucket, resolved_location
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.reader import BucketReader, ListedObject
-from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
-from quorumlog.runtime.system import SystemDisk, ThreadExecutor
-from quorumlog.runtime.tasks import for_each
-from quorumlog.runtime.threads import ThreadPool
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.reader import BucketReader, ListedObject
+from quorumlog.server.partition.bucket.storage import ObjectStorage, TieringConfig
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

@@ -11,7 +11,9 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_workers
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
@@ -29,10 +31,8 @@ from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.replica.reader import ReplicaReader
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.server.partition.bucket.catalog import Catalog
 from quorumlog.types import METADATA_GROUP
 
 _LOCAL_PART: Final = "local"

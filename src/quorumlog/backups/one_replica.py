@@ -13,13 +13,13 @@ or if its key is missing. No function here needs the bucket (:mod:`.uploads`).
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.backups.uploads import find_uploads
 from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.ownership import node_through_links
-from quorumlog.node.storage import has_used_bucket
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.node.storage import has_used_bucket
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

@@ -27,6 +27,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime.system import SystemClock, SystemDisk, real_path
 from quorumlog.backups.contents import read_metadata
 from quorumlog.backups.copying import identity_in, is_node, joined_workers_in
 from quorumlog.backups.losses import partial_note
@@ -45,19 +48,16 @@ from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.segments.paths import LOCK_NAME as INNER_LOCK_NAME
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.identity import Identity, IdentityFile, Seat
-from quorumlog.node.storage import has_used_bucket
-from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.protocol.workers import is_part_of
-from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.files import empty_journal
-from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.identity import Identity, IdentityFile, Seat
+from quorumlog.server.node.storage import has_used_bucket
+from quorumlog.server.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _SCRATCH: Final = f"{GROUPS_NAME}.recovery"

@@ -25,6 +25,11 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Disk
+from quorumlog._shared.tables._pb import stored_pb2 as stored
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.rows import PARTS, decode_rows, number_in, numbered
+from quorumlog._shared.tables.state import TableState
 from quorumlog.backups.contents import remove_states_after
 from quorumlog.backups.cut import UNKNOWN, Outline, Place
 from quorumlog.backups.history import History, Moment, sender_of_part
@@ -37,25 +42,20 @@ from quorumlog.backups.kafka_transactions.traces import (
 )
 from quorumlog.backups.selection import Backups
 from quorumlog.errors import Corrupt, KeyMissing, ProtocolError, WrongKey
-from quorumlog.groups.control import scopes_of
-from quorumlog.groups.rewinding import rewinding_writes
 from quorumlog.log.backup.log_copy import shorten
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
-from quorumlog.metadata.growth import count_machines
-from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.client_state_commands import SetCheckpoint, client_state_draft
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.ports import Disk
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.rows import PARTS, decode_rows, number_in, numbered
-from quorumlog.tables.state import TableState
-from quorumlog.transactions import pending_offsets
+from quorumlog.server.groups.control import scopes_of
+from quorumlog.server.groups.rewinding import rewinding_writes
+from quorumlog.server.metadata.growth import count_machines
+from quorumlog.server.metadata.model import PartitionInfo, Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.client_state_commands import SetCheckpoint, client_state_draft
+from quorumlog.server.partition.start_command import StartCommand
+from quorumlog.server.transactions import pending_offsets
 from quorumlog.types import Index, Offset, RaftGroupId
 
 _CLOCK_DIFFERENCE_MS: Final = 60_000

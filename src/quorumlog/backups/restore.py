@@ -24,7 +24,11 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import chain
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog._shared.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
 from quorumlog.backups.contents import (
     SCRATCH,
     copy_states,
@@ -53,18 +57,14 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata.deleted import DeletedTopic
-from quorumlog.metadata.growth import count_machines, with_target
-from quorumlog.metadata.model import Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.replication.core.members import Members
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata.deleted import DeletedTopic
+from quorumlog.server.metadata.growth import count_machines, with_target
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term, subclassable
 
 _log = get_logger(__name__)

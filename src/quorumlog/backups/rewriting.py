@@ -19,7 +19,7 @@ from typing import Final
 from quorumlog.log.format.batch import MAX_GAP, TRANSACTIONAL, Batch, Kind, gap_batch
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
-from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.types import Term
 
 EMBEDDED_TERM: Final = Term(1)

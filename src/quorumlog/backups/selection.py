@@ -14,14 +14,14 @@ that it makes from the directories of the surviving node.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.ports import Disk
 from quorumlog.backups.contents import had_bucket, manifest_of
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut, lost_from_backup
 from quorumlog.log.backup.log_copy import CopiedLog
-from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
-from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
+from quorumlog.server.metadata.model import PartitionInfo
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _UNKNOWN_DURATION_MS: Final = 3_600_000

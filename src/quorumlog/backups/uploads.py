@@ -21,15 +21,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import ProtocolError
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.partition.bucket.catalog import Catalog, cluster_of
-from quorumlog.partition.snapshot import PartitionState
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.ports import Disk
+from quorumlog.server.partition.bucket.catalog import Catalog, cluster_of
+from quorumlog.server.partition.snapshot import PartitionState
+from quorumlog.server.partition.start_command import StartCommand
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing

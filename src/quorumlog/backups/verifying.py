@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.quoting import command_line, shell_word
 from quorumlog.backups.contents import KIND
 from quorumlog.backups.node_files import NodeFiles, name_of
 from quorumlog.errors import Corrupt, UnusableDirectory
@@ -32,15 +34,13 @@ from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import StoredEnd, stored_end
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.node.identity import Identity
-from quorumlog.node.workers.directories import directory_of
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.protocol.workers import number_of
-from quorumlog.quoting import command_line, shell_word
 from quorumlog.replication.catch_up.resync import is_recovering, read_marker
 from quorumlog.replication.group_list import groups_in, list_path_of
 from quorumlog.replication.journal.files import LOSS_ACCEPTED
+from quorumlog.server.node.identity import Identity
+from quorumlog.server.node.workers.directories import directory_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:

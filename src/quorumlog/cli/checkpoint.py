@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.connect import (
     CliContext,
     client_options,
@@ -16,7 +17,6 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import print_json, print_line, print_table
 from quorumlog.cli.positions import parse_start
-from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

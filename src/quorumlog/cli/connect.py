@@ -26,10 +26,10 @@ import click
 from quorumlog.cli.context_file import Access, load_contexts
 
 if TYPE_CHECKING:
+    from quorumlog._shared.net.tls.settings import Tls
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.transport import Connector
-    from quorumlog.net.tls.settings import Tls
 
 T = TypeVar("T")
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -308,7 +308,7 @@ def credential_variables() -> list[str]:
 
 
 def tls_in(access: Access) -> "Tls | None":
-    from quorumlog.net.tls.settings import tls_of
+    from quorumlog._shared.net.tls.settings import tls_of
 
     return tls_of({f"--tls-{name}": getattr(access, f"tls_{name}") for name in TLS_OPTIONS})
 
@@ -316,8 +316,8 @@ def tls_in(access: Access) -> "Tls | None":
 def checked_token_file(path: str, hint: str) -> str | Path:
     """Return ``path`` if its file has a token, or the token if it can be read only once. ``hint``
     says in an error where the path comes from."""
+    from quorumlog._shared.permissions.tokens import can_read_again, read_token
     from quorumlog.errors import ConfigError
-    from quorumlog.permissions.tokens import can_read_again, read_token
 
     try:
         token = read_token(path)
@@ -338,7 +338,7 @@ def with_client(context: CliContext, work: "Callable[[AsyncClient], Coroutine[An
 
 def run_async(main: Coroutine[Any, Any, T]) -> T:
     """Run ``main`` in a new event loop. Ctrl-C cancels it and raises Interrupted."""
-    from quorumlog.runtime.loop_thread import new_event_loop
+    from quorumlog._base.runtime.loop_thread import new_event_loop
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:

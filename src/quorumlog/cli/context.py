@@ -10,6 +10,7 @@ from dataclasses import asdict
 
 import click
 
+from quorumlog._base.runtime.system import absolute_path
 from quorumlog.cli.connect import (
     CONTEXT_VARIABLE,
     SERVER_VARIABLE,
@@ -25,7 +26,6 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.context_file import Access, changing_contexts, check_context_name, load_contexts
 from quorumlog.cli.output import print_json, print_note, print_table
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.runtime.system import absolute_path
 
 
 @click.group("context")

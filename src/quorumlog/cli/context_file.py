@@ -18,11 +18,11 @@ from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
+from quorumlog._base.quoting import shell_word
+from quorumlog._base.runtime.durable_files import replace_private_file
+from quorumlog._base.runtime.system import SystemLock, lock_file
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
-from quorumlog.quoting import shell_word
-from quorumlog.runtime.durable_files import replace_private_file
-from quorumlog.runtime.system import SystemLock, lock_file
 
 _VERSION: Final = 1
 _MAX_NAME_CHARACTERS: Final = 64

@@ -10,11 +10,15 @@ from typing import Final
 
 import click
 
+from quorumlog._base.runtime.system import (
+    absolute_path,
+    environment_without_settings,
+    require_posix,
+)
+from quorumlog._base.runtime.tasks import TaskGroup, gather
 from quorumlog.cli.connect import run_async
 from quorumlog.cli.node_command import cluster_flags, serve_command
 from quorumlog.errors import AddressInUse, InvariantViolation, QuorumlogError, Unavailable
-from quorumlog.runtime.system import absolute_path, environment_without_settings, require_posix
-from quorumlog.runtime.tasks import TaskGroup, gather
 
 HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 7400
@@ -67,7 +71,7 @@ def dev(nodes: int, data_dir: str, base_port: int) -> int:
     """
     require_posix("a node")
     data_dir = absolute_path("--data-dir", data_dir)
-    from quorumlog.node.log_output import print_in_background
+    from quorumlog.server.node.log_output import print_in_background
 
     check_ports(nodes, base_port)
     print_in_background()
@@ -167,7 +171,7 @@ class DevCluster:
 
     async def _supervise(self, name: str) -> None:
         """Run a node, and restart it when it ends, until the cluster stops."""
-        from quorumlog.node.main import NOT_A_MEMBER
+        from quorumlog.server.node.main import NOT_A_MEMBER
 
         early_exits = 0
         while not self._stop.is_set():

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from quorumlog._base.quoting import command_line, escaped
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_note, print_table
 from quorumlog.cli.positions import parse_start
@@ -24,7 +25,6 @@ from quorumlog.client.reports.documents import (
 )
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.stuck_records import IN_A_BATCH
-from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -14,10 +14,10 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
+from quorumlog._base.quoting import escaped
+from quorumlog._base.runtime import callables
 from quorumlog.codec import Codec
 from quorumlog.errors import ConfigError
-from quorumlog.quoting import escaped
-from quorumlog.runtime import callables
 
 Handler = Callable[[Any], Any]
 

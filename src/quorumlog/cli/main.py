@@ -13,6 +13,7 @@ from collections.abc import Sequence
 import click
 
 import quorumlog
+from quorumlog._base.runtime.system import open_standard_streams
 from quorumlog.cli.access.certs import certs
 from quorumlog.cli.access.permissions import can_i, permissions
 from quorumlog.cli.access.quota import quota
@@ -49,7 +50,6 @@ from quorumlog.cli.transaction import transaction
 from quorumlog.cli.work import work
 from quorumlog.errors import ConfigError, QuorumlogError
 from quorumlog.log.format import loops
-from quorumlog.runtime.system import open_standard_streams
 
 FAILED = 1
 USAGE = 2

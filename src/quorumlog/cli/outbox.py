@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_line
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
@@ -89,8 +89,8 @@ def relay(
     from sqlalchemy.exc import SQLAlchemyError
 
     context.runs_user_code = True
-    from quorumlog.node.main import configure_logging
     from quorumlog.outbox.database import Database, describe
+    from quorumlog.server.node.main import configure_logging
 
     context.creates_directory = True  # that of a `file:` address, if it does not exist
     schema, _, name = table.rpartition(".")

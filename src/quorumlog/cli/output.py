@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from quorumlog._base.quoting import escaped
 from quorumlog.client.reports.documents import error_document
-from quorumlog.quoting import escaped
 
 _MAX_PADDED_WIDTH: Final = 100
 """A longer cell does not widen its column, or one long name would be paid for in every row."""

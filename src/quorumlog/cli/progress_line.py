@@ -5,8 +5,8 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.cli.output import print_note
-from quorumlog.runtime.tasks import start_task
 
 T = TypeVar("T")
 

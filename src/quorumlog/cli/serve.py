@@ -9,7 +9,7 @@ import os
 
 import click
 
-from quorumlog.runtime.system import SystemDisk, require_posix
+from quorumlog._base.runtime.system import SystemDisk, require_posix
 
 
 @click.command()
@@ -182,17 +182,17 @@ def serve(config: str | None, stop_at_eof: bool, **flags: object) -> int:
     supervisor should not restart the node after 2 or 78.
     """
     require_posix("a node")
-    from quorumlog.node.config import load_config
-    from quorumlog.node.log_output import print_in_background
-    from quorumlog.node.main import run
-    from quorumlog.node.workers.directories import has_workers
+    from quorumlog.server.node.config import load_config
+    from quorumlog.server.node.log_output import print_in_background
+    from quorumlog.server.node.main import run
+    from quorumlog.server.node.workers.directories import has_workers
 
     # Before any output, so that the process ends after a wrong setting even if its output is
     # blocked.
     print_in_background()
     settings = load_config(flags, os.environ, config)
     if has_workers(SystemDisk(), settings):
-        from quorumlog.node.workers.supervisor import supervise
+        from quorumlog.server.node.workers.supervisor import supervise
 
         return supervise(settings, stop_at_eof=stop_at_eof)
     return run(settings, stop_at_eof=stop_at_eof)

@@ -19,8 +19,8 @@ from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.tasks import start_task
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.tasks import start_task
 
 LEAVE_S: Final = 4.0
 """The time for leaving a group after a signal. With the default of ``work --grace``, the sum is
@@ -141,7 +141,7 @@ def run_with_handlers(
     asyncio ends the loop if any task or callback raises SystemExit or KeyboardInterrupt. This
     passes the error to ``on_exit``, and continues unless that raises.
     """
-    from quorumlog.runtime.loop_thread import new_event_loop
+    from quorumlog._base.runtime.loop_thread import new_event_loop
 
     loop = new_event_loop()
     task = start_task(main, loop)

@@ -18,12 +18,12 @@ from uuid import UUID
 
 import click
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.connect import CliContext, pass_context, record_options, run_async, with_client
 from quorumlog.cli.output import escaped_json, local_time, print_json
 from quorumlog.cli.positions import parse_event_time
 from quorumlog.client.reports.documents import Document, as_base64, text_or_base64
 from quorumlog.errors import QuorumlogError
-from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.cli.stream_sources import Source

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.cli.connect import (
     CliContext,
     client_options,
@@ -37,7 +38,6 @@ from quorumlog.client.reports.exact_offsets import with_exact_offsets
 from quorumlog.errors import PermissionDenied
 from quorumlog.log.format import libraries
 from quorumlog.protocol.names import is_internal_table
-from quorumlog.runtime.tasks import gather
 
 if TYPE_CHECKING:
     from quorumlog.client.admin.scavenging import ScavengeReport
@@ -409,8 +409,8 @@ def _kafka_settings(described: "TopicInfo", stored: Sequence[str]) -> str:
     """Format the settings that Kafka's clients see as the topic's own, if they have given any."""
     if not stored:
         return ""
-    from quorumlog.kafka.settings.meaning import given_settings
     from quorumlog.protocol.topic_config import kafka_edits_between, with_kafka_edits
+    from quorumlog.server.kafka.settings.meaning import given_settings
 
     given = given_settings(described.config, described.replicas, with_kafka_edits({}, stored))
     return " ".join(kafka_edits_between({}, given))

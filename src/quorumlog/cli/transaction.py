@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import local_time, plural, print_json, print_table
 from quorumlog.errors import NotFound
-from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.table_pb2 import KafkaTransaction

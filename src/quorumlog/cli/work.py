@@ -25,6 +25,8 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
+from quorumlog._base.runtime import callables
+from quorumlog._shared.handlers.defaults import DEFAULT_BATCH_WAIT_S, DEFAULT_RECORD_GRACE_S
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,
@@ -39,13 +41,11 @@ from quorumlog.cli.positions import parse_start
 from quorumlog.cli.stopping import LEAVE_S, run_with_handlers, stopped_by_signals
 from quorumlog.codec import JSON
 from quorumlog.errors import QuorumlogError
-from quorumlog.handlers.defaults import DEFAULT_BATCH_WAIT_S, DEFAULT_RECORD_GRACE_S
-from quorumlog.runtime import callables
 
 if TYPE_CHECKING:
+    from quorumlog._shared.handlers.options import WorkOptions
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
-    from quorumlog.handlers.options import WorkOptions
 
 _EXIT_S: Final = 2.0
 """After the command, the process waits this long for threads that the user's code has left."""
@@ -207,7 +207,7 @@ def work(
     On SIGTERM or Ctrl-C, running handlers finish and the command exits with 0. An attempt that is
     cancelled after `--grace` does not count. A second signal exits at once.
     """
-    from quorumlog.handlers.options import WorkOptions
+    from quorumlog._shared.handlers.options import WorkOptions
 
     of_records = _record_options(options)
     events = options.pop("events")
@@ -241,7 +241,7 @@ def work(
         context, WorkOptions(**of_work, survives=True), options, of_store, of_records
     )
     if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
-        from quorumlog.node.main import configure_logging
+        from quorumlog.server.node.main import configure_logging
 
         configure_logging("info", "json" if context.json else "console")
     if settings is not None:
@@ -311,8 +311,8 @@ class _Worker:
 
     def run_tasks(self, handler: handlers.Handler) -> None:
         """Run an ``async def`` handler in a new event loop, until a signal stops the work."""
+        from quorumlog._base.runtime.logger import get_logger
         from quorumlog.client.groups.queue import work_in_tasks
-        from quorumlog.runtime.logger import get_logger
 
         is_working = False
 
@@ -380,8 +380,8 @@ class _Worker:
     @contextmanager
     def _record_work(self, of_records: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield the arguments of a consumer's ``work``, and report the error of its handler."""
-        from quorumlog.handlers.failures import input_of
-        from quorumlog.runtime.logger import get_logger
+        from quorumlog._base.runtime.logger import get_logger
+        from quorumlog._shared.handlers.failures import input_of
 
         shared = "concurrency", "retry_delay_s", "max_retry_delay_s", "grace_s", "log_messages"
         own = "batch_size", "batch_wait_s", "dead_letter_topic", "max_attempts"
@@ -448,6 +448,6 @@ class _Worker:
         return stopped_by_signals(on_signal, limit_s, on_overdue)
 
     def _log(self, event: str) -> None:
-        from quorumlog.runtime.logger import get_logger
+        from quorumlog._base.runtime.logger import get_logger
 
         get_logger(__name__).info(event, topic=self.of_queue["topic"], group=self.of_queue["group"])

@@ -15,12 +15,12 @@ from datetime import datetime
 from functools import wraps
 from typing import Any, Final, TypeVar, get_args
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.scalars import argument, time_in_ms
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime import checks
-from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import Conditions, RecordLike, Start, V
 
 Class = TypeVar("Class", bound=type)

@@ -17,7 +17,11 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.system import PathArgument, SystemClock
+from quorumlog._base.scalars import as_bytes
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
@@ -41,10 +45,6 @@ from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.errors import ConfigError, InvalidArgument, QuorumlogError, UnknownTopic
 from quorumlog.log.format.compression import DEFAULT_LEVEL
-from quorumlog.ports import Clock
-from quorumlog.runtime import checks
-from quorumlog.runtime.system import PathArgument, SystemClock
-from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     Appended,
@@ -115,7 +115,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 f"{request_timeout_s} and {connect_timeout_s}"
             )
         if tls is not None:
-            from quorumlog.net.tls.settings import Tls
+            from quorumlog._shared.net.tls.settings import Tls
 
             if not isinstance(tls, Tls):
                 raise InvalidArgument(
@@ -130,8 +130,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         has_renewer = (connector is None or store is not None) and clock is None
         secret: str | dict[str, str] = ""
         if connector is None:
+            from quorumlog._shared.permissions.tokens import bearer, can_read_again, chosen_token
             from quorumlog.client.grpc_transport import GrpcConnector
-            from quorumlog.permissions.tokens import bearer, can_read_again, chosen_token
 
             if isinstance(token, os.PathLike) and can_read_again(token):
                 from quorumlog.client.token_file import RenewingConnector, TokenFile
@@ -947,7 +947,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return consumer
 
     async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
-        from quorumlog.program_warnings import warn_of_loss
+        from quorumlog._base.program_warnings import warn_of_loss
         from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
         try:  # first, because the caller may lack the permission to create topics

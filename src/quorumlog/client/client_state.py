@@ -5,6 +5,8 @@ import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._base.scalars import argument
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import TopicLayout
@@ -12,8 +14,6 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime.tasks import gather
-from quorumlog.scalars import argument
 
 
 class Committer:

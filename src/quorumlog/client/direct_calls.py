@@ -17,10 +17,10 @@ from contextlib import suppress
 from types import BuiltinFunctionType
 from typing import Final
 
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._base.signal_handlers import reraise_interruption
+from quorumlog._shared.net import local_calls as calls
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
-from quorumlog.net import local_calls as calls
-from quorumlog.runtime.tasks import start_task
-from quorumlog.signal_handlers import reraise_interruption
 
 Outcome = bytes | QuorumlogError | None
 """The response or the error of a call. None: the node has not got the request, so the event loop

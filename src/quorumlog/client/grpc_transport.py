@@ -12,6 +12,32 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
+from quorumlog._base.runtime.calling_thread import is_loop_thread
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.tasks import is_being_cancelled, start_task
+from quorumlog._base.runtime.threads import to_thread
+from quorumlog._shared.net.channels import (
+    CLIENT_OPTIONS,
+    CONNECT_TIMEOUT_S,
+    RELOAD_WAIT_S,
+    TARGET_KEY,
+    Metadata,
+    NodeChannel,
+    other_port,
+    reader_of,
+)
+from quorumlog._shared.net.grpc_use import registered
+from quorumlog._shared.net.rpc_status import (
+    NOT_RELAYED,
+    error_from_rpc,
+    has_no_route,
+    is_not_connected,
+    no_route,
+)
+from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog._shared.net.tcp_streams.switching import SwitchingStream
+from quorumlog._shared.net.tls.certificates import Certificates
+from quorumlog._shared.net.tls.settings import Tls
 from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.routing.kept_streams import STREAMS
 from quorumlog.client.routing.older_nodes import (
@@ -31,34 +57,8 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.net.channels import (
-    CLIENT_OPTIONS,
-    CONNECT_TIMEOUT_S,
-    RELOAD_WAIT_S,
-    TARGET_KEY,
-    Metadata,
-    NodeChannel,
-    other_port,
-    reader_of,
-)
-from quorumlog.net.grpc_use import registered
-from quorumlog.net.rpc_status import (
-    NOT_RELAYED,
-    error_from_rpc,
-    has_no_route,
-    is_not_connected,
-    no_route,
-)
-from quorumlog.net.tcp_streams.handshake import METADATA_KEY
-from quorumlog.net.tcp_streams.switching import SwitchingStream
-from quorumlog.net.tls.certificates import Certificates
-from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.protocol.doubt import not_sent
-from quorumlog.runtime.calling_thread import is_loop_thread
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.tasks import is_being_cancelled, start_task
-from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
 

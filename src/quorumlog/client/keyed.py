@@ -10,6 +10,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Seque
 from functools import partial
 from typing import Final, TypeVar
 
+from quorumlog._base.runtime.call_groups import Resuming
+from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.keyed_appends import AppendCalls
@@ -32,8 +34,6 @@ from quorumlog.log.key_index.paging import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime.call_groups import Resuming
-from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     LOSS_STEP,

@@ -21,6 +21,9 @@ from typing import Final, NamedTuple, cast
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.runtime.call_groups import MAX_GROUP_BYTES, Resuming
+from quorumlog._base.runtime.calling_thread import enter_loop
+from quorumlog._base.scalars import as_bytes
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.producing.encoding import encode_within_limit, has_event_times
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -50,9 +53,6 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal, unserved_write
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.call_groups import MAX_GROUP_BYTES, Resuming
-from quorumlog.runtime.calling_thread import enter_loop
-from quorumlog.scalars import as_bytes
 from quorumlog.types import (
     PRESENT,
     Appended,

@@ -8,6 +8,8 @@ sees every append that was acknowledged before it began. They share it through t
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
+from quorumlog._base.runtime.call_groups import CallGroups, Resuming
+from quorumlog._base.runtime.calling_thread import is_in_loop
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import LOG_SERVICE
@@ -20,8 +22,6 @@ from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.call_groups import CallGroups, Resuming
-from quorumlog.runtime.calling_thread import is_in_loop
 from quorumlog.types import (
     MAX_GROUPED_READS,
 )

@@ -24,12 +24,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, Self
 
+from quorumlog._base.runtime import unpatched
 from quorumlog.errors import DirectoryChanged, UnusableDirectory
 from quorumlog.log.segments.paths import is_key_index_name
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.runs import Run, includes, read_runs
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.runtime import unpatched
 
 _ONLY_HOLD: Final = getattr(os, "O_PATH", os.O_RDONLY)
 

@@ -19,13 +19,8 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import AddressedConnector, MessageT, ReadKeyNow, Stream
-from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
-from quorumlog.net import local_calls as calls
-from quorumlog.net.local_calls import Link, Messages
-from quorumlog.protocol.advice import advise_locally
-from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.calling_thread import (
+from quorumlog._base.runtime.affinity import forks
+from quorumlog._base.runtime.calling_thread import (
     SIGNAL_CHECK_S,
     Interruption,
     Latch,
@@ -33,8 +28,13 @@ from quorumlog.runtime.calling_thread import (
     enter_loop,
     is_in_loop,
 )
-from quorumlog.runtime.log_relay import guard_handlers
-from quorumlog.runtime.tasks import start_task
+from quorumlog._base.runtime.log_relay import guard_handlers
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net import local_calls as calls
+from quorumlog._shared.net.local_calls import Link, Messages
+from quorumlog.client.transport import AddressedConnector, MessageT, ReadKeyNow, Stream
+from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
+from quorumlog.protocol.advice import advise_locally
 
 if TYPE_CHECKING:
     from quorumlog.client.direct_calls import DirectSocket, Outcome

@@ -5,9 +5,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from quorumlog import lazy
-from quorumlog.errors import InvalidArgument
-from quorumlog.runtime.metrics import (
+from quorumlog._base import lazy
+from quorumlog._base.runtime.metrics import (
     Catalog,
     Counts,
     Family,
@@ -18,10 +17,11 @@ from quorumlog.runtime.metrics import (
     RequestMetrics,
     Samples,
 )
-from quorumlog.scalars import argument
+from quorumlog._base.scalars import argument
+from quorumlog.errors import InvalidArgument
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import Source
+    from quorumlog._shared.handlers.source import Source
 
 DEFAULT_MAX_NAMES: Final = 200
 

@@ -13,10 +13,10 @@ from datetime import datetime
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
+from quorumlog._base.scalars import datetime_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
-from quorumlog.scalars import datetime_of
 from quorumlog.types import (
     Offset,
     Record,

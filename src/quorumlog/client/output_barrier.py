@@ -14,11 +14,11 @@ from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._shared.handlers.strays import Strays
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
-from quorumlog.handlers.strays import Strays
-from quorumlog.program_warnings import warn_of_loss
 
 T = TypeVar("T")
 

@@ -15,6 +15,10 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.affinity import check_running
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.metrics import Recorder
@@ -23,14 +27,11 @@ from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.ports import Clock
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.runtime.affinity import check_running
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.tasks import Tasks
 
 if TYPE_CHECKING:
+    from quorumlog._base.runtime.call_groups import SharedLookups
     from quorumlog.client.consuming.fetch_calls import FetchCalls
     from quorumlog.client.consuming.reader import ReaderServices
     from quorumlog.client.consuming.selection_feed import Feeds
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
     from quorumlog.client.renewer import Renewer
     from quorumlog.client.tables import TableCalls
-    from quorumlog.runtime.call_groups import SharedLookups
 
 
 T = TypeVar("T")
@@ -186,7 +186,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
 
     @part
     def _store_lookups(self) -> "SharedLookups[tuple[str, bool], str]":
-        from quorumlog.runtime.call_groups import SharedLookups
+        from quorumlog._base.runtime.call_groups import SharedLookups
 
         return SharedLookups()
 

@@ -31,16 +31,16 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from quorumlog._base.runtime import unpatched
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.interpreter import module_command, module_environment
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.system import file_in_memory
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.runtime import unpatched
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.interpreter import module_command, module_environment
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import file_in_memory
 
 if TYPE_CHECKING:
+    from quorumlog._shared.net.tls.settings import Tls
     from quorumlog.client.known_store import KnownStore
-    from quorumlog.net.tls.settings import Tls
 
 
 _log = get_logger(__name__)

@@ -24,6 +24,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from quorumlog._base.runtime.tasks import TaskGroup
+from quorumlog._shared.net.tls.settings import Tls
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.directory.connector import connector_of
 from quorumlog.client.known_store import KnownStore
@@ -31,10 +33,8 @@ from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.leases import RENEW_AFTER
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.tasks import TaskGroup
 
 _BUSY_SHARE: Final = 0.02
 """The parent is busy if it uses this share of one processor. It is low, because the machine may be

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Generic, TypeVar
 
+from quorumlog._base.runtime.call_groups import CallGroups, Resuming
+from quorumlog._base.runtime.calling_thread import enter_loop, is_in_loop
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.runtime.call_groups import CallGroups, Resuming
-from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")

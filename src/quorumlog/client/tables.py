@@ -15,6 +15,10 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar, cast
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.call_groups import CallGroups, SharedLookups
+from quorumlog._base.runtime.calling_thread import enter_loop
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routing.call_windows import Slot
 from quorumlog.client.routing.leader_calls import RENEWALS, LeaderCalls
@@ -29,7 +33,6 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.ports import Clock
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal, unserved_write
 from quorumlog.protocol.names import topic_of_table
@@ -37,9 +40,6 @@ from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, che
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
-from quorumlog.runtime.call_groups import CallGroups, SharedLookups
-from quorumlog.runtime.calling_thread import enter_loop
-from quorumlog.runtime.tasks import Tasks
 
 T = TypeVar("T")
 

@@ -12,6 +12,8 @@ from typing import Final, Generic, NoReturn
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.system import PathArgument, absolute_path
+from quorumlog._shared.permissions.tokens import bearer, read_token
 from quorumlog.client.transport import (
     Connection,
     MessageT,
@@ -21,9 +23,7 @@ from quorumlog.client.transport import (
     wait_open,
 )
 from quorumlog.errors import ConfigError, Unauthenticated, Unavailable
-from quorumlog.permissions.tokens import bearer, read_token
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.system import PathArgument, absolute_path
 
 _READ_AGAIN_S: Final = 1.0
 _REPLACED: Final = "the token of this call has ended, and its file has a new one"

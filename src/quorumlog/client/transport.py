@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkab
 from google.protobuf.message import Message
 
 if TYPE_CHECKING:
+    from quorumlog._base.runtime.loop_thread import LoopThread
+    from quorumlog._base.runtime.system import PathArgument
     from quorumlog.client.known_store import KnownStore
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
     from quorumlog.log.key_index.queries import QueryRead
     from quorumlog.protocol.topic_id import TopicId
-    from quorumlog.runtime.loop_thread import LoopThread
-    from quorumlog.runtime.system import PathArgument
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)

@@ -6,13 +6,13 @@ The checks raise InvalidArgument. They name types instead of values, which may b
 import math
 from typing import Generic, NamedTuple, Protocol
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination.models import Change, Entry, V
 from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import checks
-from quorumlog.signal_handlers import reraise_interruption
 
 
 class HasId(Protocol):

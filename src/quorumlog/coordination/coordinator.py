@@ -3,11 +3,11 @@
 from abc import abstractmethod
 from typing import TYPE_CHECKING
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
 from quorumlog.codec import Codec
 from quorumlog.coordination.locking import AsyncLocks
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
-from quorumlog.runtime import checks
 
 if TYPE_CHECKING:
     from quorumlog.coordination.ports import TablePort

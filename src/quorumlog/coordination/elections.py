@@ -6,6 +6,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar, cast
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.coordination.leases import Granting
 from quorumlog.coordination.locks import AsyncHeldLock, acquired, grant_of, holders_of
 from quorumlog.coordination.models import Holder
@@ -13,9 +16,6 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LockLost, OutcomeUnknown, Unavailable
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import callables, checks
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.logger import get_logger
 
 T = TypeVar("T")
 

@@ -15,6 +15,22 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
+from quorumlog._base.ports import Lock
+from quorumlog._base.runtime.affinity import Affinity
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    ThreadExecutor,
+    real_path,
+    refuse_address,
+)
+from quorumlog._base.runtime.tasks import Tasks
+from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
+from quorumlog._shared.tables.numbers import numbers_of
+from quorumlog._shared.tables.server import TableServer
 from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
@@ -25,25 +41,9 @@ from quorumlog.embedded.opening import open as open_log
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
-from quorumlog.ports import Lock
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.table_limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
-from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import (
-    PathArgument,
-    SystemClock,
-    SystemDisk,
-    ThreadExecutor,
-    real_path,
-    refuse_address,
-)
-from quorumlog.runtime.tasks import Tasks
-from quorumlog.tables.commands import TOKENS_PER_TABLE
-from quorumlog.tables.numbers import numbers_of
-from quorumlog.tables.server import TableServer
 
 T = TypeVar("T")
 
@@ -135,7 +135,7 @@ class Tables(Coordinator):
 class _Store:
     """The open tables of one directory.
 
-    It is also their :class:`~quorumlog.tables.ports.Targets`: it delivers the writes of one
+    It is also their :class:`~quorumlog._shared.tables.ports.Targets`: it delivers the writes of one
     table's transactions to the others.
     """
 

@@ -13,6 +13,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from quorumlog._base.ports import Executor
+from quorumlog._base.runtime.disk_reads import DiskReads
+from quorumlog._base.runtime.scheduler import Work
+from quorumlog._base.runtime.tasks import start_task, unexpected
+from quorumlog._shared.tables.rows import committed_batches
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.errors import (
@@ -24,16 +29,11 @@ from quorumlog.errors import (
 )
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.ports import Executor
 from quorumlog.replication.watermark import Watermark
-from quorumlog.runtime.disk_reads import DiskReads
-from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import start_task, unexpected
-from quorumlog.tables.rows import committed_batches
 
 
 class EmbeddedTableLog:
-    """The :class:`~quorumlog.tables.ports.TableLog` on an embedded log.
+    """The :class:`~quorumlog._shared.tables.ports.TableLog` on an embedded log.
 
     Concurrent appends share one flush.
     """

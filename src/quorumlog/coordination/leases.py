@@ -17,6 +17,9 @@ import uuid
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
+from quorumlog._base.runtime import callables
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import (
     Closed,
@@ -29,9 +32,6 @@ from quorumlog.errors import (
     WrongContext,
 )
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import callables
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

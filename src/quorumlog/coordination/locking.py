@@ -3,9 +3,9 @@
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
 from quorumlog.protocol import table_limits as limits
-from quorumlog.runtime import checks
 
 if TYPE_CHECKING:
     from quorumlog.coordination.ports import TablePort

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any, TypeVar
 
+from quorumlog._base.runtime import checks
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.leases import AsyncLease, granted
@@ -13,7 +14,6 @@ from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LeaseEnded, LockBusy, LockLost, WrongContext
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import checks
 
 
 class AsyncHeldLock(AsyncLease):

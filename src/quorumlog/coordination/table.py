@@ -4,6 +4,9 @@ import uuid
 from collections.abc import AsyncGenerator, Iterable
 from typing import Generic
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
@@ -16,9 +19,6 @@ from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolation
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import checks
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.former_names import KeepsFormerNames
 
 
 class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):

@@ -11,6 +11,10 @@ from collections.abc import Awaitable, Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.scalars import as_bytes
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
@@ -27,10 +31,6 @@ from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.partitioning import partition_of_key
-from quorumlog.runtime import checks
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 
 W = TypeVar("W")

@@ -4,13 +4,13 @@ import math
 from collections import deque
 from typing import Final, Generic, Self
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.pacer import Pacer
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.models import Change, V
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import UndecodableValue, WrongContext
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import checks
-from quorumlog.runtime.pacer import Pacer
 
 HOLD_S: Final = 5.0
 """The leader holds a call that waits for at most this time. Then the client sends another one."""

@@ -14,8 +14,8 @@ from typing import Any
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 
-from quorumlog.handlers.coroutines import awaiting
-from quorumlog.runtime import affinity, callables
+from quorumlog._base.runtime import affinity, callables
+from quorumlog._shared.handlers.coroutines import awaiting
 
 
 @contextmanager

@@ -34,7 +34,17 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Executor
+from quorumlog._base.runtime.affinity import Affinity
+from quorumlog._base.runtime.byte_semaphore import ByteSemaphore
+from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.runtime.complete_reads import complete_items, complete_read
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.system import PathArgument, ThreadExecutor, absolute_path
+from quorumlog._base.runtime.tasks import shielded, start_task
+from quorumlog._base.runtime.threads import to_thread
+from quorumlog._base.scalars import argument, time_in_ms
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts
@@ -56,16 +66,6 @@ from quorumlog.log.format.records import encode_fields
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.opening.recovery import RecoveryReport
-from quorumlog.ports import Executor
-from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.byte_semaphore import ByteSemaphore
-from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.complete_reads import complete_items, complete_read
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
-from quorumlog.runtime.tasks import shielded, start_task
-from quorumlog.runtime.threads import to_thread
-from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     Appended,

@@ -13,16 +13,21 @@ from dataclasses import fields
 from types import TracebackType
 from typing import Final, Generic, Unpack
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.affinity import check_threads
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    ThreadExecutor,
+    absolute_path,
+    refuse_address,
+)
+from quorumlog._base.scalars import argument
 from quorumlog.embedded.aio import AsyncLog, Executors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.embedded.options import coder_of
 from quorumlog.log.config import check_whole
-from quorumlog.runtime.affinity import check_threads
-from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path, refuse_address
-from quorumlog.scalars import argument
 from quorumlog.types import V
 
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024

@@ -15,11 +15,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from quorumlog._base.scalars import argument
 from quorumlog.embedded.record_reader import BaseReader, Chunks, Place
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed
 from quorumlog.log.key_index.selectors import selected
-from quorumlog.scalars import argument
 from quorumlog.types import Offset, VersionedRecord
 
 Chunk = tuple[Sequence[VersionedRecord], Place]

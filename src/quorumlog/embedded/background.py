@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 from threading import Lock, Thread
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.unpatched import Empty, SimpleQueue, thread_queue
 from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.options import Options
 from quorumlog.errors import (
@@ -17,8 +19,6 @@ from quorumlog.errors import (
 )
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock, Disk
-from quorumlog.runtime.unpatched import Empty, SimpleQueue, thread_queue
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import Compactor
@@ -272,6 +272,6 @@ def log_missing_segment(error: IncompleteLog) -> None:
 def _log_error(event: str, error: Exception) -> None:
     """Log an error that no caller gets."""
     # Not at the top: most logs have no such errors, and `logging` takes long to import.
-    from quorumlog.runtime.logger import get_logger
+    from quorumlog._base.runtime.logger import get_logger
 
     get_logger("quorumlog.embedded").error(event, error=str(error), exc_info=error)

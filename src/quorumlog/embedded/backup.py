@@ -14,7 +14,14 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    absolute_path,
+    real_path,
+)
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files, key_ring
 from quorumlog.errors import KeyMissing, QuorumlogError
@@ -28,7 +35,6 @@ from quorumlog.log.key_index.building import build_key_index, has_versions
 from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import node_of, node_through_links
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path, real_path
 
 
 def backup(
@@ -134,7 +140,7 @@ def _complete(target: str, directory: str, copied: CopiedLog, backup_ms: int) ->
     the copy contains then. It is still in ``directory``, and will be renamed to ``target``.
     ``backup_ms`` is the time of the backup."""
     # Not at the top: a backup does not need the engine of tables.
-    from quorumlog.tables.restoring import LostTime, is_table, skip_lost_revisions
+    from quorumlog._shared.tables.restoring import LostTime, is_table, skip_lost_revisions
 
     clock = SystemClock()
     try:

@@ -10,10 +10,10 @@ record. A generator ends with its first exception, so the iterators here are cla
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterable, Iterator
 from typing import Any, Generic, Self, TypeVar, cast
 
+from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.codec import Codec, encoded, encoded_item
 from quorumlog.errors import ConfigError, InvalidArgument, UndecodableValue
-from quorumlog.runtime.checks import many_records
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Record, RecordLike, VersionedRecord
 
 R = TypeVar("R", Record[Any], VersionedRecord[Any])

@@ -16,14 +16,14 @@ from threading import Lock, get_ident, main_thread
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.scalars import argument
+from quorumlog._base.signal_handlers import has_interrupted, reraise_interruption
 from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongContext, WrongExpectedOffset
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock
-from quorumlog.scalars import argument
-from quorumlog.signal_handlers import has_interrupted, reraise_interruption
 from quorumlog.types import Appended, ExpectedVersions, Offset
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from quorumlog.types import Index
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanned
-    from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+    from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 
 
 def has_transactional(batches: list[Batch]) -> bool:
@@ -33,7 +33,7 @@ def has_transactional(batches: list[Batch]) -> bool:
 
 
 def new_outcomes() -> "TransactionOutcomes":
-    from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+    from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 
     return TransactionOutcomes()
 

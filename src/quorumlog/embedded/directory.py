@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, UnusableDirectory
 from quorumlog.log.lock_signature import sign, signer_of, was_open_in_release_0_1
 from quorumlog.log.opening.segment_list import forget_list
@@ -16,7 +17,6 @@ from quorumlog.log.segments.disk_errors import (
     shortage_of,
 )
 from quorumlog.log.segments.paths import LOCK_NAME
-from quorumlog.ports import Disk, Lock
 
 IN_MEMORY: Final = "(in memory)"
 """The directory of a log in memory, for messages."""

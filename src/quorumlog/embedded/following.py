@@ -11,7 +11,11 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
+from quorumlog._base.scalars import argument, time_in_ms
+from quorumlog._base.signal_handlers import close_safely
 from quorumlog.embedded.background import Stop
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import coder_of, key_ring
@@ -22,10 +26,6 @@ from quorumlog.log.config import check_number
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.replica.following import follow_log
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
-from quorumlog.scalars import argument, time_in_ms
-from quorumlog.signal_handlers import close_safely
 from quorumlog.types import Offset, Record, Start, V
 
 

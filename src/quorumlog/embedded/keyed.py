@@ -27,6 +27,8 @@ from threading import Lock, get_ident, main_thread
 from time import monotonic
 from typing import Final, TypeVar, cast
 
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (
@@ -57,8 +59,6 @@ from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import (
     Appended,
     ExpectedVersions,

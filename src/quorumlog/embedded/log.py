@@ -13,7 +13,14 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.system import PathArgument
+from quorumlog._base.scalars import argument, as_bytes, time_in_ms, whole
+from quorumlog._base.signal_handlers import close_safely
 from quorumlog.embedded.background import (
     Cleaning,
     MaintenanceThread,
@@ -48,13 +55,6 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.log import Log
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.ports import Clock, Disk
-from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
-from quorumlog.signal_handlers import close_safely
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     Appended,

@@ -3,21 +3,21 @@
 A program either loops over the result, or passes it to Polars, DuckDB or pandas. The second way
 must not create a Python object for each record. So the result has two sources for the same records:
 an iterator of decoded records, and a function that reads the stored batches from the start of the
-read again, as *parts*. :mod:`quorumlog.arrow.frames` turns the parts into columns.
+read again, as *parts*. :mod:`quorumlog._shared.arrow.frames` turns the parts into columns.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
-from quorumlog import lazy
+from quorumlog._base import lazy
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.types import Record, V
 
 if TYPE_CHECKING:
-    from quorumlog.arrow.frames import Frames
+    from quorumlog._shared.arrow.frames import Frames
 
 
 class Part(NamedTuple):
@@ -140,7 +140,7 @@ class AsyncLogRead(Generic[V]):
 
 def _frames(json: bool, schema: Any) -> "Frames":
     # Not at the top, because pyarrow is optional and slow to import.
-    from quorumlog.arrow.frames import Frames
+    from quorumlog._shared.arrow.frames import Frames
 
     return Frames((), json, schema)
 

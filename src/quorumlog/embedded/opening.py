@@ -5,7 +5,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypedDict
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    real_path,
+    refuse_address,
+)
 from quorumlog.embedded.directory import IN_MEMORY
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
@@ -13,14 +21,6 @@ from quorumlog.errors import StorageError
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.ports import Disk
-from quorumlog.runtime.system import (
-    PathArgument,
-    SystemClock,
-    SystemDisk,
-    real_path,
-    refuse_address,
-)
 from quorumlog.types import V
 
 if TYPE_CHECKING:
@@ -115,8 +115,8 @@ def open(
     config = LogConfig(fsync=fsync, segment_bytes=segment_bytes, keys=key_ring(keys))
     disk: Disk = SystemDisk()
     if path is None:
+        from quorumlog._base.runtime.memory_disk import MemoryDisk
         from quorumlog.log.key_index.store import MemoryKeyStore
-        from quorumlog.runtime.memory_disk import MemoryDisk
 
         disk, directory = MemoryDisk(), IN_MEMORY
         open_key_store: Callable[[], KeyStore | Conversion] = MemoryKeyStore
@@ -124,7 +124,7 @@ def open(
         refuse_address("path", path)
         directory = real_path("path", path)
         if keys is None and os.environ.get("QUORUMLOG_KEYS"):
-            from quorumlog.program_warnings import warn_of_clear_text
+            from quorumlog._base.program_warnings import warn_of_clear_text
 
             warn_of_clear_text(
                 directory, "open it with `keys=`, use an encrypted `file:` directory"

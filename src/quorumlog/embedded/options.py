@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from quorumlog._base.runtime.system import PathArgument
+from quorumlog._base.scalars import argument, convert_fields
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.throttle import MIN_BYTES_S
-from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import argument, convert_fields
 
 if TYPE_CHECKING:
     from quorumlog.codec import Codec

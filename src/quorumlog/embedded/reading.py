@@ -17,14 +17,14 @@ from datetime import datetime
 from itertools import chain, repeat
 from typing import Final, Protocol, TypeVar
 
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.scalars import argument, whole
 from quorumlog.embedded.paging import MIN_PAGED_RECORDS, Paged, PageSource, paged, records_of
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.format.batch_groups import decode_group, groups_of
 from quorumlog.log.format.records import decode_records
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.scalars import argument, whole
 from quorumlog.types import PAGE_BYTES, Index, Offset, Record, Start, VersionedRecord
 
 Item = TypeVar("Item", bytes, VersionedRecord)

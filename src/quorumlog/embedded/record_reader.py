@@ -21,6 +21,7 @@ from itertools import chain
 from time import monotonic
 from typing import Final, NamedTuple
 
+from quorumlog._base.scalars import thread_timeout
 from quorumlog.embedded.background import Stop
 from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.paging import MIN_PAGED_RECORDS, paged
@@ -43,7 +44,6 @@ from quorumlog.log.key_index.reading import EncodedRecords, read_entries, record
 from quorumlog.log.key_index.search import Hits, Search, Searcher, plan
 from quorumlog.log.key_index.selectors import AnySelector, Selector, selected
 from quorumlog.log.log import Log
-from quorumlog.scalars import thread_timeout
 from quorumlog.types import Index, Offset, VersionedRecord
 
 _FIRST_BYTES: Final = 4096

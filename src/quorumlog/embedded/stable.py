@@ -30,7 +30,7 @@ from quorumlog.log.state_snapshot import has_transactions, load_newest
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+    from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 
 
 class StableLog:

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from threading import Lock, Thread, get_ident
 from typing import Final
 
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.unpatched import Empty, SimpleQueue, thread_queue
 from quorumlog.eventstore.ports import EventLog
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.unpatched import Empty, SimpleQueue, thread_queue
 
 _log = get_logger(__name__)
 

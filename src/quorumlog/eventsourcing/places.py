@@ -5,12 +5,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.system import real_path, refuse_address
+from quorumlog._shared.net.tls.settings import Tls
+from quorumlog._shared.permissions.tokens import chosen_token, digest_of
 from quorumlog.embedded import open as open_log
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.cleaning.compaction_plan import Compaction
-from quorumlog.net.tls.settings import Tls
-from quorumlog.permissions.tokens import chosen_token, digest_of
-from quorumlog.runtime.system import real_path, refuse_address
 
 _IN_MEMORY: Final = ":memory:"
 _NUMBERS: Final = itertools.count()

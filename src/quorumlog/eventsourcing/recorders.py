@@ -24,6 +24,8 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.scalars import argument
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.eventsourcing.event_records import (
     VIEW_PREFIX,
@@ -51,8 +53,6 @@ from quorumlog.log.key_index.paging import (
     KeyCursor,
     Overtaken,
 )
-from quorumlog.runtime.logger import get_logger
-from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
 
 _log = get_logger(__name__)

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.embedded.background import Stop
 from quorumlog.errors import Closed, NodeTooOld, OutcomeUnknown, Unavailable
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.key_index.queries import Items, QueryRead
 from quorumlog.log.key_index.reading import decoded
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import VersionedRecord
 
 E = TypeVar("E")

@@ -25,7 +25,11 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.checks import number
+from quorumlog._base.runtime.complete_reads import complete_items, complete_read
+from quorumlog._base.runtime.threads import to_thread
+from quorumlog._base.scalars import argument, whole
 from quorumlog.errors import (
     Closed,
     ConditionFailed,
@@ -84,10 +88,6 @@ from quorumlog.log.key_index.paging import (
 )
 from quorumlog.log.key_index.queries import NO_END, Items, QueryCondition, QueryRead
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
-from quorumlog.runtime.checks import number
-from quorumlog.runtime.complete_reads import complete_items, complete_read
-from quorumlog.runtime.threads import to_thread
-from quorumlog.scalars import argument, whole
 from quorumlog.types import (
     ABSENT,
     MAX_VERSION,
@@ -692,7 +692,7 @@ class AsyncEventStore:
             with self._cache.dropping():
                 await self._snapshots.drop(stream_key(stream))
         if self._find_copies is not None:
-            from quorumlog.program_warnings import warn_of_loss
+            from quorumlog._base.program_warnings import warn_of_loss
 
             with self._cache.dropping("dead_letters_not_searched"):
                 for message in await self._find_copies(stream_key(stream)):

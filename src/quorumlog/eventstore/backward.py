@@ -14,10 +14,10 @@ is only known after reading it, so one that is far too large is dropped, and a s
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog._base.scalars import whole
 from quorumlog.errors import InvalidArgument, Unavailable
 from quorumlog.eventstore.lost_history import last_positions
 from quorumlog.log.key_index.reading import EncodedRecords
-from quorumlog.scalars import whole
 from quorumlog.types import VersionedRecord
 
 _FIRST_POSITIONS: Final = 16

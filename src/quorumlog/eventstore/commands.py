@@ -6,11 +6,11 @@ from random import SystemRandom
 from typing import Final, TypeVar
 from uuid import UUID
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime.backoff import delay_after
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.limits import MAX_ID_BYTES, encoded_name
 from quorumlog.eventstore.models import Event
-from quorumlog.runtime import callables, checks
-from quorumlog.runtime.backoff import delay_after
 from quorumlog.types import RECORD_ID, RecordData
 
 S = TypeVar("S")

@@ -45,11 +45,11 @@ from typing import (
 )
 from uuid import UUID
 
+from quorumlog._base.read_back import Misfit, cause_of
+from quorumlog._base.scalars import builtin
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.pydantic_input import Convert, input_converter
-from quorumlog.read_back import Misfit, cause_of
-from quorumlog.scalars import builtin
-from quorumlog.signal_handlers import reraise_interruption
 
 _SCALARS: Final = (str, int, float, bool, NoneType)
 

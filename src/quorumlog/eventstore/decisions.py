@@ -14,6 +14,8 @@ from operator import or_
 from typing import Any, Final, Protocol
 from uuid import UUID
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import ConfigError, InvalidArgument, QueryConflict, RecordIdReused
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
 from quorumlog.eventstore.commands import (
@@ -30,8 +32,6 @@ from quorumlog.eventstore.queries import Fold, LoadedQuery, Query, condition_of
 from quorumlog.eventstore.translation import new_records
 from quorumlog.log.key_index.queries import Items, QueryCondition, QueryItem, QueryRead, matches
 from quorumlog.log.key_index.reading import decoded
-from quorumlog.runtime import callables, checks
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import RECORD_ID, ExpectedVersions, Receipt, RecordData
 
 _IMMUTABLE: Final = (int, float, str, bytes, tuple, frozenset)

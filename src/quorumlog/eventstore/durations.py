@@ -8,7 +8,7 @@ import re
 from datetime import timedelta
 from typing import Any, Final
 
-from quorumlog.read_back import Misfit
+from quorumlog._base.read_back import Misfit
 
 _SECOND_US: Final = 1_000_000
 _DAY_US: Final = 86_400 * _SECOND_US

@@ -4,7 +4,7 @@ import time
 from random import Random
 from uuid import UUID
 
-from quorumlog.runtime.affinity import at_fork, notice_fork
+from quorumlog._base.runtime.affinity import at_fork, notice_fork
 
 # Not os.urandom: that lets other threads run, which can take longer than the append. And not the
 # functions of the module random, because programs seed them.

@@ -11,6 +11,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
+from quorumlog._base.read_back import Misfit, cause_of, check_read_back, unequal_sequence
+from quorumlog._base.runtime import callables
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.scalars import builtin
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,
@@ -22,11 +27,6 @@ from quorumlog.errors import (
 from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import CODEC, SCHEMA, STREAM_DELETED, TYPE, NewEvent
-from quorumlog.read_back import Misfit, cause_of, check_read_back, unequal_sequence
-from quorumlog.runtime import callables
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.scalars import builtin
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import KeyState, VersionedRecord
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class _EventType:
             return value
         with suppress(RecursionError):  # objects may refer to each other
             if difference := unequal_sequence(data, read):
-                from quorumlog.program_warnings import warn_of_loss
+                from quorumlog._base.program_warnings import warn_of_loss
 
                 self._has_warned = True
                 warn_of_loss(

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
+from quorumlog._base.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.eventstore.selection import EventFilter
-from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.types import VersionedRecord
 
 Item = Event | CaughtUp

@@ -6,11 +6,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
+from quorumlog._base.scalars import warn_of_seconds
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.log.format.indexed import TAGS as TAGS
 from quorumlog.log.format.indexed import TYPE as TYPE
 from quorumlog.log.format.indexed import tags_of
-from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subclassable
 from quorumlog.types import SUBJECT as SUBJECT
 

@@ -11,6 +11,8 @@ from os import PathLike
 from types import TracebackType
 from typing import Unpack
 
+from quorumlog._base.runtime.system import PathArgument, real_path, refuse_address
+from quorumlog._base.runtime.threads import to_thread
 from quorumlog.embedded.aio_opening import Opening, open_async
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
@@ -22,8 +24,6 @@ from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SubjectKeys, key_file_path
 from quorumlog.eventstore.subjects import opened_keys
 from quorumlog.log.segments.paths import AGGREGATES_NAME
-from quorumlog.runtime.system import PathArgument, real_path, refuse_address
-from quorumlog.runtime.threads import to_thread
 
 
 def open_event_store(

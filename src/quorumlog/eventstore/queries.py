@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from quorumlog._base.runtime.checks import number, wrong_type
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
@@ -22,7 +23,6 @@ from quorumlog.log.key_index.queries import (
     check_size,
     check_witnesses,
 )
-from quorumlog.runtime.checks import number, wrong_type
 from quorumlog.types import subclassable
 
 S = TypeVar("S")

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from quorumlog._base.runtime.checks import wrong_type
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import MAX_STREAM_BYTES, encoded_id
 from quorumlog.eventstore.models import CORRELATION_ID, SUBJECT, TYPE, Event
@@ -32,7 +33,6 @@ from quorumlog.log.key_index.queries import (
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import AnySelector, Selector, TagSelector
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.runtime.checks import wrong_type
 from quorumlog.types import VersionedRecord
 
 if TYPE_CHECKING:

@@ -31,7 +31,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.checks import number
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.scalars import argument, thread_timeout, whole
 from quorumlog.errors import (
     Closed,
     ConditionFailed,
@@ -91,9 +94,6 @@ from quorumlog.log.key_index.paging import (
 )
 from quorumlog.log.key_index.queries import NO_END, Items, QueryCondition, QueryRead
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
-from quorumlog.runtime.checks import number
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.scalars import argument, thread_timeout, whole
 from quorumlog.types import (
     ABSENT,
     MAX_VERSION,
@@ -728,7 +728,7 @@ class EventStore:
             with self._cache.dropping():
                 self._snapshots.drop(stream_key(stream))
         if self._find_copies is not None:
-            from quorumlog.program_warnings import warn_of_loss
+            from quorumlog._base.program_warnings import warn_of_loss
 
             with self._cache.dropping("dead_letters_not_searched"):
                 for message in self._find_copies(stream_key(stream)):

@@ -16,11 +16,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.system import PathArgument, real_path, refuse_connection_string
+from quorumlog._base.signal_handlers import close_safely
 from quorumlog.errors import StorageError
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
-from quorumlog.signal_handlers import close_safely
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32

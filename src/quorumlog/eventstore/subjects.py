@@ -22,6 +22,7 @@ from os import PathLike
 from typing import NamedTuple, cast
 from uuid import UUID
 
+from quorumlog._base.runtime.system import PathArgument, real_path
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
@@ -41,7 +42,6 @@ from quorumlog.eventstore.subject_keys import (
     record_as_forgotten,
 )
 from quorumlog.eventstore.translation import is_event
-from quorumlog.runtime.system import PathArgument, real_path
 from quorumlog.types import RecordData, VersionedRecord
 
 

@@ -12,20 +12,20 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from quorumlog.errors import Closed, TimedOut
-from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
-from quorumlog.eventstore.models import Event
-from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
-from quorumlog.eventstore.selection import EventFilter
-from quorumlog.handlers.defaults import (
+from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._base.scalars import argument
+from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
+from quorumlog.errors import Closed, TimedOut
+from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
+from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.queries import SearchCondition
-from quorumlog.runtime.pacer import Pacer
-from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
 
@@ -85,8 +85,8 @@ class Subscription:
             on_commit: gets ``position`` for saving if it has moved, each second and at the end.
             on_dead_letter: gets an event and its last error. When it returns, the work continues.
         """
+        from quorumlog._shared.handlers.options import RecordOptions
         from quorumlog.eventstore.subscription_work import EventOptions, work_blocking
-        from quorumlog.handlers.options import RecordOptions
 
         options = RecordOptions(
             concurrency,
@@ -239,9 +239,9 @@ class AsyncSubscription:
             on_commit: gets ``position`` for saving if it has moved, each second and at the end.
             on_dead_letter: gets an event and its last error. When it returns, the work continues.
         """
+        from quorumlog._shared.handlers.drivers import work_in_tasks
+        from quorumlog._shared.handlers.options import RecordOptions
         from quorumlog.eventstore.subscription_work import EventOptions, EventSource
-        from quorumlog.handlers.drivers import work_in_tasks
-        from quorumlog.handlers.options import RecordOptions
 
         options = RecordOptions(
             concurrency,

@@ -11,17 +11,24 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._shared.handlers.defaults import DEFAULT_RETRY_DELAY_S, LAST_COMMIT_S
+from quorumlog._shared.handlers.drivers import work_in_threads
+from quorumlog._shared.handlers.failures import RetryLater, span_of
+from quorumlog._shared.handlers.options import RecordOptions
+from quorumlog._shared.handlers.source import (
+    ALREADY_WORKING,
+    CallBack,
+    Read,
+    ReadSize,
+    Runner,
+    Source,
+)
+from quorumlog._shared.handlers.window import Chunk
 from quorumlog.errors import Closed, TimedOut, WrongContext
 from quorumlog.eventstore.inbox import EventCursor, Inbox
 from quorumlog.eventstore.models import CaughtUp, Event
-from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S, LAST_COMMIT_S
-from quorumlog.handlers.drivers import work_in_threads
-from quorumlog.handlers.failures import RetryLater, span_of
-from quorumlog.handlers.options import RecordOptions
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, ReadSize, Runner, Source
-from quorumlog.handlers.window import Chunk
-from quorumlog.runtime import callables, checks
-from quorumlog.runtime.background_loop import BackgroundLoop
 
 _PARTITION: Final = 0
 _READ_S: Final = 0.1

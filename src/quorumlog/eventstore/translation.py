@@ -27,6 +27,8 @@ from types import MappingProxyType
 from typing import Any, Final
 from uuid import UUID
 
+from quorumlog._base.runtime.checks import number, wrong_type
+from quorumlog._base.scalars import time_in_ms
 from quorumlog.errors import (
     ConditionFailed,
     FailedVersion,
@@ -61,8 +63,6 @@ from quorumlog.eventstore.models import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_version
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.runtime.checks import number, wrong_type
-from quorumlog.scalars import time_in_ms
 from quorumlog.types import (
     ExpectedVersions,
     RecordData,
@@ -177,7 +177,7 @@ def _tags_of_subclass(event: NewEvent) -> object:
     own = takewhile(lambda cls: cls is not NewEvent, type(event).__mro__)
     if not any("tags" in get_annotations(cls) for cls in own):
         return event.tags
-    from quorumlog.program_warnings import warn_of_loss
+    from quorumlog._base.program_warnings import warn_of_loss
 
     warn_of_loss(
         f"{type(event).__name__} declares its own field `tags`, which is not stored: rename it, or "

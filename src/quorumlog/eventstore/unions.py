@@ -23,10 +23,10 @@ from enum import Enum
 from itertools import groupby
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
+from quorumlog._base.read_back import Misfit
+from quorumlog._base.scalars import builtin
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.eventstore.pydantic_input import Convert
-from quorumlog.read_back import Misfit
-from quorumlog.scalars import builtin
-from quorumlog.signal_handlers import reraise_interruption
 
 # The ranks of the list above. A dataclass adds the number of missing and unknown keys to the last.
 _SPECIFIC: Final = 0

@@ -22,10 +22,10 @@ import os
 import re
 from typing import Final, NamedTuple, cast, get_args
 
+from quorumlog._base.runtime.system import PathArgument, real_path, refuse_address
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress, Mode, spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.runtime.system import PathArgument, real_path, refuse_address
 
 _FORMS: Final = "HOST:PORT, quorumlog://HOST:PORT,HOST:PORT, file:DIRECTORY or memory:"
 _SQLITE_MEMORY: Final = ":memory:"

@@ -13,13 +13,13 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.system import PathArgument, require_posix
 from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
-from quorumlog.runtime.system import PathArgument, require_posix
 
 if TYPE_CHECKING:
     from quorumlog.client.local_transport import LocalConnector

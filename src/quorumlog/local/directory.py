@@ -37,8 +37,21 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime.collector import tune_garbage_collector
+from quorumlog._base.runtime.heap import keep_freed_memory
+from quorumlog._base.runtime.logger import set_level
+from quorumlog._base.runtime.loop_thread import new_event_loop
+from quorumlog._base.runtime.system import (
+    SystemClock,
+    SystemDisk,
+    SystemFile,
+    descriptor_limit,
+    shorten_switch_interval,
+)
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net import local_calls as calls
 from quorumlog.api.serving.methods import Method
-from quorumlog.control.key_indexes import FileKeyStores, KeyStores
 from quorumlog.errors import LogLocked, Unavailable
 from quorumlog.local.files.file_systems import without_sockets
 from quorumlog.local.files.own_files import InheritingDisk
@@ -46,11 +59,6 @@ from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.local.sessions import Session
-from quorumlog.metadata.capacity import PartitionCapacity
-from quorumlog.net import local_calls as calls
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Resources, new_threads
-from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import (
     CLOUD_LIBRARY,
@@ -61,18 +69,10 @@ from quorumlog.protocol.surroundings import (
     has_own_files,
     stamp_of_files,
 )
-from quorumlog.runtime.collector import tune_garbage_collector
-from quorumlog.runtime.heap import keep_freed_memory
-from quorumlog.runtime.logger import set_level
-from quorumlog.runtime.loop_thread import new_event_loop
-from quorumlog.runtime.system import (
-    SystemClock,
-    SystemDisk,
-    SystemFile,
-    descriptor_limit,
-    shorten_switch_interval,
-)
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.control.key_indexes import FileKeyStores, KeyStores
+from quorumlog.server.metadata.capacity import PartitionCapacity
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import Executors, Resources, new_threads
 
 _CHECK_S: Final = 0.1
 """The interval at which a node checks that its directory and its sockets are still in place."""
@@ -217,7 +217,7 @@ def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
     surroundings of this one, and the modules and files that the settings require."""
     modules = ["cryptography"] if config.keys else []
     if config.object_storage:
-        from quorumlog.net.buckets.locations import is_cloud
+        from quorumlog._shared.net.buckets.locations import is_cloud
 
         if is_cloud(config.object_storage):
             modules.append(CLOUD_LIBRARY)

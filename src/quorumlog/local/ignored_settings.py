@@ -8,7 +8,7 @@ import os
 import tomllib
 from typing import Final
 
-from quorumlog.program_warnings import warn_of_clear_text, warn_of_loss
+from quorumlog._base.program_warnings import warn_of_clear_text, warn_of_loss
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
 
 ONLY_FOR_SERVE: Final = frozenset(

@@ -26,8 +26,8 @@ from quorumlog.errors import ConfigError
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 
 _NOT_OF_A_NODE: Final = frozenset(
-    {"__main__", "arrow", "cli", "client", "django", "eventsourcing", "files", "gateway", "http"}
-    | {"outbox", "projections", "testing", "tracing"}
+    {"__main__", "cli", "client", "django", "eventsourcing", "outbox", "projections", "testing"}
+    | {"tracing", "_shared.arrow", "server.gateway", "server.http"}
 )
 """Large packages of quorumlog from which the node of a directory imports nothing lazily."""
 
@@ -107,13 +107,13 @@ def _import_whole_node() -> None:
     for name in _LAZY_LIBRARIES:
         with suppress(ImportError):  # an extra that is not installed, or another Python
             import_module(name)
-    for module in iter_modules(quorumlog.__path__):
-        if module.name not in _NOT_OF_A_NODE:
-            _import_with_submodules(f"quorumlog.{module.name}")
+    _import_with_submodules("quorumlog")
 
 
 def _import_with_submodules(name: str) -> None:
     # Not `pkgutil.walk_packages`, which cannot skip a package.
+    if name.removeprefix("quorumlog.") in _NOT_OF_A_NODE:
+        return
     try:
         paths = getattr(import_module(name), "__path__", [])
     except (ImportError, ConfigError):  # it needs an extra that is not installed

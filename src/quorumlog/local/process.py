@@ -38,13 +38,13 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Final
 
+from quorumlog._base.runtime.system import descriptor_limit, raise_descriptor_limit
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.local.files.file_systems import check_file_system, check_lock
 from quorumlog.local.files.own_files import InheritingDisk, access_of, check_directory_is_ours
 from quorumlog.local.owner import become_owner
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import raise_limits, stamp_of_files
-from quorumlog.runtime.system import descriptor_limit, raise_descriptor_limit
 
 _HAND_OVER_S: Final = 20.0
 """How long a successor waits for the end of the node that it replaces."""
@@ -195,8 +195,8 @@ def _relieve(path: str, predecessor: socket.socket) -> bool:
     """Ask the node at the other end to stop, and wait for that. False: it had ended before."""
     # The other clients are served during these imports, and are not disturbed if they fail.
     import_module("quorumlog.local.directory")
+    from quorumlog._shared.net import local_calls as calls
     from quorumlog.local.node.settings import config_of
-    from quorumlog.net import local_calls as calls
 
     config_of(path)  # invalid settings, too, must fail while the predecessor still serves
     with predecessor:
@@ -241,7 +241,7 @@ def _close_inherited(lowest: int) -> None:
 
 def _report(path: str, first: socket.socket, error: Exception) -> None:
     """Send ``error`` to the first client, whose call then raises it."""
-    from quorumlog.net.local_calls import ERROR, encode_error, frame
+    from quorumlog._shared.net.local_calls import ERROR, encode_error, frame
 
     if not isinstance(error, QuorumlogError):
         reason = f"{type(error).__name__}: {error}"

@@ -18,12 +18,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from quorumlog.access.call_rules import rule_of
-from quorumlog.access.callers import LOCAL_CALLER, Caller
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.scheduler import CLIENT
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net import local_calls as calls
+from quorumlog._shared.net.local_calls import Link, Messages
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.response_memory import (
-    UNCOUNTED_BYTES,
-)
 from quorumlog.errors import (
     NodeTooOld,
     OutcomeUnknown,
@@ -32,12 +32,12 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.local.files.watch import DirectoryWatch
-from quorumlog.net import local_calls as calls
-from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import read_only_refusal
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.scheduler import CLIENT
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.access.call_rules import rule_of
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker.response_memory import (
+    UNCOUNTED_BYTES,
+)
 
 _log = get_logger(__name__)
 

@@ -25,11 +25,11 @@ from sqlalchemy.exc import DBAPIError, OperationalError, SQLAlchemyError
 from sqlalchemy.pool import ConnectionPoolEntry
 from sqlalchemy.util import greenlet_spawn
 
+from quorumlog._base.runtime.logger import error_text, text_of
+from quorumlog._base.runtime.sql_drivers import DriverSocket
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._base.runtime.unpatched import SimpleQueue
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.logger import error_text, text_of
-from quorumlog.runtime.sql_drivers import DriverSocket
-from quorumlog.runtime.tasks import start_task
-from quorumlog.runtime.unpatched import SimpleQueue
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -20,7 +20,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, ov
 
 import msgpack
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
@@ -28,9 +31,6 @@ from quorumlog.log.format.records import encode_record
 from quorumlog.outbox.with_cursor import Connection, Cursor, CursorStatements, unsupported
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
-from quorumlog.runtime import checks
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.scalars import argument, as_bytes, event_time_in_ms
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
 

@@ -15,7 +15,11 @@ from typing import Final, Self
 import sqlalchemy as sql
 from sqlalchemy.exc import SQLAlchemyError
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._base.scalars import argument
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
 from quorumlog.coordination.locking import DEFAULT_TTL_S
@@ -34,10 +38,6 @@ from quorumlog.outbox.rows import Rows
 from quorumlog.outbox.work import RelayRun
 from quorumlog.protocol.names import OUTBOX_TABLE
 from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
-from quorumlog.runtime import checks
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
-from quorumlog.scalars import argument
 
 _log = get_logger(__name__)
 

@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sql
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
+from quorumlog._base.runtime.sql_drivers import sqlstate
 from quorumlog.outbox import by_id
 from quorumlog.outbox.database import Database
 from quorumlog.outbox.outbox import Outbox
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
-from quorumlog.runtime.sql_drivers import sqlstate
 
 _LISTED_ROWS: Final = 10_000
 """The most rows that ``oldest`` lists. Its query has to skip all failed rows each time, so one

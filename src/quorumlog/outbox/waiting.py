@@ -18,6 +18,8 @@ import asyncio
 from collections.abc import Collection, Set
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Tasks, gather
 from quorumlog.coordination import arguments
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
@@ -33,8 +35,6 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL, EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks, gather
 
 _log = get_logger(__name__)
 

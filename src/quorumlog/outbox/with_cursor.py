@@ -22,9 +22,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorumlog._base.runtime.sql_drivers import mysql_error_number, mysql_may_have_changes
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
-from quorumlog.runtime.sql_drivers import mysql_error_number, mysql_may_have_changes
 
 _DIALECTS: Final = {
     **dict.fromkeys(("sqlite3", "pysqlite3"), "sqlite"),

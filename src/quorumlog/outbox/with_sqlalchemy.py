@@ -25,10 +25,10 @@ except ImportError as error:
     ) from error
 from sqlalchemy.orm import Session, scoped_session
 
+from quorumlog._base.runtime.sql_drivers import mysql_may_have_changes
 from quorumlog.outbox import by_id
 from quorumlog.outbox.with_cursor import creating_would_commit
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
-from quorumlog.runtime.sql_drivers import mysql_may_have_changes
 
 DATABASES: Final = (sql.Connection, Session, scoped_session)
 

@@ -28,6 +28,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import (
@@ -42,7 +43,6 @@ from quorumlog.outbox.outbox import headers_and_time
 from quorumlog.outbox.rows import Row, RowId, Rows
 from quorumlog.outbox.waiting import CHECK_S, REJECTIONS, Waiting, delay_of, needs_level
 from quorumlog.protocol.names import check_topic_name
-from quorumlog.runtime.logger import get_logger
 from quorumlog.tracing import hooks
 
 _log = get_logger(__name__)

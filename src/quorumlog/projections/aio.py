@@ -14,15 +14,15 @@ from functools import partial
 from types import TracebackType
 from typing import ParamSpec, TypeVar
 
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.system import ThreadExecutor
+from quorumlog._base.runtime.tasks import as_future, shielded, start_task
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.subscription import AsyncSubscription
 from quorumlog.projections.projection_loop import OUTAGE_ERRORS, Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase, stopped
 from quorumlog.projections.session import Session
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import ThreadExecutor
-from quorumlog.runtime.tasks import as_future, shielded, start_task
 
 P = ParamSpec("P")
 T = TypeVar("T")

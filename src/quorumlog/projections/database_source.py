@@ -12,6 +12,8 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.callables import is_async
+from quorumlog._base.runtime.system import absolute_path, refuse_connection_string
 from quorumlog.errors import ConfigError
 from quorumlog.projections.databases import (
     ConnectionDatabase,
@@ -23,8 +25,6 @@ from quorumlog.projections.databases import (
     refuse_uncommitted_work,
     unsupported,
 )
-from quorumlog.runtime.callables import is_async
-from quorumlog.runtime.system import absolute_path, refuse_connection_string
 
 _DIALECTS: Final[Mapping[str, Dialect]] = {
     "sqlite3": "sqlite",

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Literal, Protocol
 
+from quorumlog._base.runtime.sql_drivers import DriverSocket, mysql_may_have_changes
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.sql_drivers import DriverSocket, mysql_may_have_changes
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 

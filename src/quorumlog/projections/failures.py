@@ -13,9 +13,9 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
+from quorumlog._base.runtime.logger import text_of
+from quorumlog._base.runtime.sql_drivers import mysql_error_number, sqlstate
 from quorumlog.projections.databases import is_of
-from quorumlog.runtime.logger import text_of
-from quorumlog.runtime.sql_drivers import mysql_error_number, sqlstate
 
 _SQLITE: Final = frozenset(
     {

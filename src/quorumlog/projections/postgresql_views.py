@@ -21,8 +21,8 @@ code that keeps SQL tables, its *read model*, up to date from records. A *runner
 
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.sql_drivers import sqlstate
 from quorumlog.projections.databases import Database
-from quorumlog.runtime.sql_drivers import sqlstate
 
 # SQLSTATEs: the view would get other columns; other objects depend on the object.
 _OTHER_COLUMNS: Final = "42P16"

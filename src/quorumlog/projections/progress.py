@@ -7,9 +7,9 @@ from itertools import count
 from threading import Lock
 from typing import Final, Literal
 
+from quorumlog._base.scalars import argument
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.models import AppendedEvents, Event
-from quorumlog.scalars import argument
 from quorumlog.types import subclassable
 
 RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]

@@ -4,14 +4,14 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.callables import check_plain, ran
+from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import STREAM_DELETED, Event
 from quorumlog.eventstore.selection import filter_items, type_selectors
 from quorumlog.log.key_index.queries import AnyItem, Items, QueryItem, SearchCondition, matches
-from quorumlog.runtime.callables import check_plain, ran
-from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
 
 Handler = Callable[[Event, Any], object]

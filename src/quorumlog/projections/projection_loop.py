@@ -20,6 +20,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.backoff import delay_after
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.unpatched import Empty, SimpleQueue
+from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -33,7 +38,6 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.eventstore.models import CaughtUp, Event
-from quorumlog.ports import Clock
 from quorumlog.projections.database_source import DatabaseSource
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.progress import Progress, RunnerState, Waiters
@@ -42,10 +46,6 @@ from quorumlog.projections.running_lock import LockLost, TransactionRemains, new
 from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.stored_state import failure_text
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
-from quorumlog.runtime.backoff import delay_after
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.unpatched import Empty, SimpleQueue
-from quorumlog.scalars import convert_fields
 
 _log = get_logger(__name__)
 

@@ -5,6 +5,7 @@ from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Any
 
+from quorumlog._base.scalars import argument
 from quorumlog.errors import NotFound
 from quorumlog.eventstore.models import Event
 from quorumlog.projections.database_source import database_source
@@ -17,7 +18,6 @@ from quorumlog.projections.stored_state import (
     StoredVersion,
     create_tables,
 )
-from quorumlog.scalars import argument
 
 
 class ReadModel:

@@ -9,13 +9,13 @@ from contextlib import suppress
 from threading import Thread, current_thread
 from types import TracebackType
 
+from quorumlog._base.scalars import thread_timeout
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subscription import Subscription
 from quorumlog.projections.projection_loop import OUTAGE_ERRORS, Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase, stopped
 from quorumlog.projections.session import Session
-from quorumlog.scalars import thread_timeout
 
 
 class ProjectionRunner(RunnerBase[EventStore]):

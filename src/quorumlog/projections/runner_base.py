@@ -5,16 +5,16 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
+from quorumlog._base.runtime.affinity import Affinity
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.system import SystemClock
+from quorumlog._base.scalars import argument
 from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.projections.database_source import database_source
 from quorumlog.projections.progress import Progress, end_of
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.projection_loop import Options, ProjectionLoop
-from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.system import SystemClock
-from quorumlog.scalars import argument
 
 Store = TypeVar("Store")
 Applied = AppendedEvents | Event | int

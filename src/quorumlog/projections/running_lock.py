@@ -34,12 +34,12 @@ import zlib
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.system import SystemLock, lock_file
 from quorumlog.errors import ConfigError
-from quorumlog.ports import Clock
 from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.postgresql_views import copy_grants
-from quorumlog.runtime.system import SystemLock, lock_file
 
 _LEASE_S: Final = 10.0
 """Another runner can take the lock this long after the last transaction of its owner."""

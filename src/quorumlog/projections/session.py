@@ -22,9 +22,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.logger import text_of
+from quorumlog._base.runtime.sql_drivers import sqlstate
 from quorumlog.errors import ConfigError, ForeignReadModel, ProjectionReplaced
 from quorumlog.eventstore.models import Event
-from quorumlog.ports import Clock
 from quorumlog.projections.databases import Database, refuse_uncommitted_work, rolling_back
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection, check_result
@@ -36,8 +38,6 @@ from quorumlog.projections.stored_state import (
     create_tables,
 )
 from quorumlog.projections.watchdog import Watchdog
-from quorumlog.runtime.logger import text_of
-from quorumlog.runtime.sql_drivers import sqlstate
 
 
 class Failure(NamedTuple):

@@ -14,6 +14,7 @@ from typing import Any, cast
 from sqlalchemy import Connection, CursorResult, text
 from sqlalchemy.orm import Session
 
+from quorumlog._base.runtime.sql_drivers import DriverSocket
 from quorumlog.errors import ConfigError
 from quorumlog.projections.databases import (
     Database,
@@ -24,7 +25,6 @@ from quorumlog.projections.databases import (
     sqlite_has_uncommitted_work,
     unsupported,
 )
-from quorumlog.runtime.sql_drivers import DriverSocket
 
 
 class SqlAlchemyDatabase:

@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Final, Literal, NamedTuple, cast
 
+from quorumlog._base.runtime.logger import get_logger, text_of
 from quorumlog.errors import ProjectionReplaced
 from quorumlog.eventstore.models import Event
 from quorumlog.projections import views
 from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.projection import Projection
-from quorumlog.runtime.logger import get_logger, text_of
 
 _log = get_logger(__name__)
 

@@ -14,10 +14,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumlog.ports import Clock
-from quorumlog.runtime.backoff import doubled
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.sql_drivers import DriverSocket
+from quorumlog._base.ports import Clock
+from quorumlog._base.runtime.backoff import doubled
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.sql_drivers import DriverSocket
 
 _log = get_logger(__name__)
 

@@ -18,6 +18,7 @@ from random import SystemRandom
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
+from quorumlog._base.runtime.calling_thread import client_time_s
 from quorumlog.errors import (
     Closed,
     DiskFull,
@@ -29,7 +30,6 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.runtime.calling_thread import client_time_s
 
 R = TypeVar("R")
 

@@ -26,14 +26,14 @@ key                                 value
 ``unused``                          the table's time since which the group has not been used
 ``moved-in``                        how far the move from the shared table has come
 ``id``                              only in the shared table: :class:`SharedId`
-*consumer groups of Kafka's protocol* (:mod:`quorumlog.kafka.groups`)
+*consumer groups of Kafka's protocol* (:mod:`quorumlog.server.kafka.groups`)
 ``member/kafka/`` member id         :class:`Member`, for operators. It ends with the group's lease
                                     In a group that the node assigns: :class:`KafkaSeat`
 ``kafka/members``                   their subscriptions and assignments. It ends with that lease.
                                     In a group that the node assigns: ``SEATED_MARK``
 ``kafka/seated``                    empty. The node has assigned the group's last members
 ``kafka/epoch``                     the last epoch or token of such a member
-``kafka/setting/`` name             milliseconds: :mod:`quorumlog.kafka.groups.timing`
+``kafka/setting/`` name             milliseconds: :mod:`quorumlog.server.kafka.groups.timing`
 ``kafka/since``                     :class:`KafkaSince`. It ends with the group's lease
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
@@ -57,7 +57,7 @@ A *source* is ``topic/number/partition``. The number is the Raft group of the to
 so nothing applies to a topic that was created again. Keys and values that do not have this form are
 ignored.
 
-In the shared table (:mod:`quorumlog.groups.stores`), each key of a group begins with its
+In the shared table (:mod:`quorumlog.server.groups.stores`), each key of a group begins with its
 *scope*: a hash of its id, and a slash. In a table of its own, the scope of a group is empty.
 """
 

@@ -4,8 +4,8 @@ from datetime import datetime
 from math import ceil
 from typing import Final
 
+from quorumlog._base.scalars import argument, real_number
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import argument, real_number
 
 DELAY_MS: Final = "quorumlog-delay-ms"
 """A queue delivers the record this long after it was appended."""

@@ -14,6 +14,7 @@ from abc import ABC, abstractmethod
 from random import Random
 from typing import Final, Generic, TypeGuard, TypeVar
 
+from quorumlog._base.runtime.backoff import Backoff
 from quorumlog.errors import (
     Corrupt,
     NotLeader,
@@ -23,7 +24,6 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.protocol.leader_watch import Wait
-from quorumlog.runtime.backoff import Backoff
 
 T = TypeVar("T")
 

@@ -18,10 +18,10 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, Protocol, Self
 
+from quorumlog._base.runtime.calling_thread import client_time_s
+from quorumlog._base.runtime.tasks import Tasks, gather
 from quorumlog.errors import OutcomeUnknown, PermissionDenied, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.calling_thread import client_time_s
-from quorumlog.runtime.tasks import Tasks, gather
 
 TICK_S: Final = 0.25
 

@@ -2,8 +2,8 @@
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.scalars import argument, as_bytes
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import argument, as_bytes
 
 
 def partition_of_key(key: bytes | str, partition_count: int) -> int:

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.scalars import convert_fields
 from quorumlog.types import subclassable
 
 _MAX_AGE_S: Final = 1000 * 366 * 86_400

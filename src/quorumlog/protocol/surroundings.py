@@ -19,9 +19,9 @@ from typing import Final, NamedTuple, Self
 from zipimport import zipimporter
 from zlib import crc32
 
+from quorumlog._base.runtime.interpreter import is_installed
 from quorumlog.errors import ProtocolError
 from quorumlog.protocol.releases import release_of
-from quorumlog.runtime.interpreter import is_installed
 
 _PACKAGE: Final = sys.modules["quorumlog"]
 """Not by an import, because this layer must not import the top-level package."""

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention
-from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import COMPRESSION_METHODS, subclassable
 
 FSYNC_MODES: Final = ("always", "interval")

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.scalars import convert_fields
+from quorumlog._shared.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
-from quorumlog.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.scalars import convert_fields
 from quorumlog.types import NodeId, subclassable
 
 _KIB = 1024

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain, count
 from typing import Final
 
+from quorumlog._base.runtime import callables
+from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog.errors import ConfigError, Corrupt, InvalidArgument, InvariantViolation, Refused
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
@@ -24,8 +26,6 @@ from quorumlog.replicated.machine import MAX_RESULT_BYTES, Command, Machine
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.replicated.state import StoredResults, decode_state, encode_head
 from quorumlog.replication.state_machine import LogStart
-from quorumlog.runtime import callables
-from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.types import Index, Offset
 
 _log = get_logger(__name__)

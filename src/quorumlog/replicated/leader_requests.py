@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import (
     Closed,
     Corrupt,
@@ -34,7 +35,6 @@ from quorumlog.replicated.messages import (
     encode_index,
 )
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, NodeId
 
 T = TypeVar("T")

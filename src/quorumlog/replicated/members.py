@@ -5,16 +5,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.errors import InvalidArgument, NotLeader, QuorumlogError, Unavailable
-from quorumlog.node.joining.bootstrap import Calls
-from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replicated.config import name_of
 from quorumlog.replicated.messages import MEMBERS
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.node.joining.bootstrap import Calls
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)
@@ -23,8 +23,8 @@ _TIMEOUT_S = 1.0
 
 
 class Roster:
-    """Implements :class:`quorumlog.ports.Membership` for the bootstrap, with fixed addresses. The
-    members are those that responded to the last :meth:`poll`."""
+    """Implements :class:`quorumlog._base.ports.Membership` for the bootstrap, with fixed addresses.
+    The members are those that responded to the last :meth:`poll`."""
 
     def __init__(
         self,

@@ -3,11 +3,11 @@ any more, so it has to ask."""
 
 from collections.abc import Awaitable, Callable
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import NodeRemoved, QuorumlogError, Unavailable
 from quorumlog.replicated.config import name_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

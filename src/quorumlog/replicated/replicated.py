@@ -10,22 +10,26 @@ from math import inf
 from types import TracebackType
 from typing import Final, Self
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.pinned_disk import PinnedDisk
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    SystemClock,
+    ThreadExecutor,
+    absolute_path,
+    has_free_descriptor,
+)
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net.addresses import parse_address
+from quorumlog._shared.net.channels import listen_at
+from quorumlog._shared.net.grpc_use import check_grpc
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
+from quorumlog._shared.net.tls.certificates import NodeCertificates, outgoing
+from quorumlog._shared.net.tls.settings import Tls, check_mode
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, TimedOut, Unavailable
-from quorumlog.net.addresses import parse_address
-from quorumlog.net.channels import listen_at
-from quorumlog.net.grpc_use import check_grpc
-from quorumlog.net.tcp_streams.listener import StreamListener
-from quorumlog.net.tls.certificates import NodeCertificates, outgoing
-from quorumlog.net.tls.settings import Tls, check_mode
-from quorumlog.node.identity import Seat
-from quorumlog.node.joining.bootstrap import Bootstrap
-from quorumlog.node.lifecycle import Lifecycle
-from quorumlog.node.ports.clear_text import warn_if_exposed
-from quorumlog.node.storage import DataDirectory, hold_directory, unusable
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.replicated.command import trim_draft
 from quorumlog.replicated.config import ReplicatedConfig, check_peers, id_prefix, name_of
@@ -42,16 +46,12 @@ from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.quarantine.groups import OneGroup
 from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.pinned_disk import PinnedDisk
-from quorumlog.runtime.system import (
-    PathArgument,
-    SystemClock,
-    ThreadExecutor,
-    absolute_path,
-    has_free_descriptor,
-)
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.control.members.reachability import Peer, Reachability
+from quorumlog.server.node.identity import Seat
+from quorumlog.server.node.joining.bootstrap import Bootstrap
+from quorumlog.server.node.lifecycle import Lifecycle
+from quorumlog.server.node.ports.clear_text import warn_if_exposed
+from quorumlog.server.node.storage import DataDirectory, hold_directory, unusable
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)

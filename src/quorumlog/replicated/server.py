@@ -10,17 +10,17 @@ from dataclasses import replace
 
 import grpc
 
+from quorumlog._shared.net.channels import Endpoint
+from quorumlog._shared.net.peer_calls import Introduction
 from quorumlog.api.peers.service import PEER, PeerPort, PeerService
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.api.serving.methods import MethodTable
-from quorumlog.control.members.reachability import Reachability
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
-from quorumlog.net.channels import Endpoint
-from quorumlog.net.peer_calls import Introduction
-from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replicated.config import name_of
+from quorumlog.server.control.members.reachability import Reachability
+from quorumlog.server.node.joining.bootstrap import Bootstrap
 from quorumlog.types import NodeId
 
 

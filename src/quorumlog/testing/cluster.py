@@ -17,10 +17,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError, TimedOut
-from quorumlog.runtime.cancellation import finish
-from quorumlog.scalars import argument
 from quorumlog.testing.messages import Requester, Routes
 from quorumlog.testing.node import TIMEOUT_S, ClusterNode
 from quorumlog.testing.ports import reserve_port, text_of
@@ -102,7 +102,7 @@ class Cluster:
     def _launch(self, stack: ExitStack) -> None:
         # It imports the code of the nodes while this process imports the settings.
         fork_server()
-        from quorumlog.node.config import NodeConfig
+        from quorumlog.server.node.config import NodeConfig
 
         directory = self._make_directory(stack)
         ports = [stack.enter_context(reserve_port()) for _ in range(3 * self._size)]
@@ -308,7 +308,7 @@ def _partition_at(
     """Ask ``node`` about a partition. None: it does not know it, or does not respond."""
     import grpc
 
-    from quorumlog.net.channels import open_blocking_channel
+    from quorumlog._shared.net.channels import open_blocking_channel
     from quorumlog.protocol._pb import quorumlog_pb2
 
     with open_blocking_channel(node.address, node.tls) as channel:

@@ -4,15 +4,15 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import fields
 from typing import Any, Final, Self
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, ConfigError, WrongContext
 from quorumlog.local.in_process.memory import SETTINGS, MemoryKeyStores
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.node import Node
-from quorumlog.node.ports.access import own_token
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.memory_disk import MemoryDisk
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.node import Node
+from quorumlog.server.node.ports.access import own_token
 
 _SETTINGS: Final[dict[str, Any]] = {
     **SETTINGS,

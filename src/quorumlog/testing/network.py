@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from itertools import permutations
 from typing import cast
 
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.discovery.sockets import bind_pair, bound_address
 from quorumlog.discovery.wire.messages import Address
-from quorumlog.node.main import loop_factory
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.node.main import loop_factory
 from quorumlog.testing.messages import Routes, receive_request
 from quorumlog.testing.ports import HOST, text_of
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.system import environment_without_settings
+from quorumlog._base.scalars import argument
 from quorumlog.errors import TimedOut
-from quorumlog.runtime.system import environment_without_settings
-from quorumlog.scalars import argument
 from quorumlog.testing.messages import Inherited, Routes, receive
 from quorumlog.testing.processes import Process
 
@@ -57,7 +57,7 @@ class ClusterNode:
     @property
     def token(self) -> str:
         """A token that allows everything if ``auth_mode`` is ``tokens``, otherwise ``""``."""
-        from quorumlog.node.ports.access import own_token
+        from quorumlog.server.node.ports.access import own_token
 
         return own_token(self._config)
 

@@ -4,13 +4,13 @@ import contextlib
 import os
 import socket
 
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net import channels
 from quorumlog.discovery import sockets
 from quorumlog.errors import QuorumlogError
-from quorumlog.net import channels
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.main import run
-from quorumlog.node.node import Node
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.main import run
+from quorumlog.server.node.node import Node
 from quorumlog.testing.messages import Inherited, Routes, encode
 
 

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from quorumlog.runtime.system import environment_without_settings, require_posix
+from quorumlog._base.runtime.system import environment_without_settings, require_posix
 from quorumlog.testing.messages import Requester
 
 _keys: Final = itertools.count()

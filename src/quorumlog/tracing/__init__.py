@@ -7,7 +7,7 @@ last two import OpenTelemetry.
 
 from contextlib import AbstractContextManager
 
-from quorumlog import lazy
+from quorumlog._base import lazy
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.tracing import hooks
 

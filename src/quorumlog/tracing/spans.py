@@ -16,8 +16,8 @@ from typing import Any, Final, Self, TypeVar
 from opentelemetry import context, trace
 from opentelemetry.trace import SpanKind
 
+from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog.log.format.records import record_data
-from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.tracing.contexts import contexts_in, has_context, headers_of
 from quorumlog.tracing.hooks import NO_SPAN, Batch, Headers, Outgoing, Span, Tracer
 from quorumlog.types import RecordData, RecordLike

@@ -8,6 +8,7 @@ from typing import Any, cast
 import grpc
 import pytest
 
+from quorumlog._shared.net.peer_calls import Introduction
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PeerPort, PeerService
@@ -20,9 +21,8 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.net.peer_calls import Introduction
 from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
-from quorumlog.status.reports.led_groups import LedGroup, led_groups_of
+from quorumlog.server.status.reports.led_groups import LedGroup, led_groups_of
 from quorumlog.types import NodeId, RaftGroupId
 from support.grpc_servers import stop_server
 

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
+from quorumlog._base.runtime.budgets import Account
 from quorumlog.api.peers.frames import join_frame, split_frame
 from quorumlog.api.peers.link import MAX_FRAME_BYTES, PeerLink
-from quorumlog.runtime.budgets import Account
 from quorumlog.types import NodeId, RaftGroupId
 from support.virtual_time import simulated
 

@@ -5,17 +5,17 @@ from functools import partial
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
-from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.log.format.batch import Kind, iterate_batches, join_batches
 from quorumlog.log.format.page import pages_of
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import DEFAULT_TOPIC
 from support.brokers import Brokers
 from support.compacted_batches import compacted

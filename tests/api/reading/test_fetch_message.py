@@ -4,8 +4,8 @@ from hypothesis import strategies as st
 
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.log.format.batch import MAX_GAP, Draft, Kind, iterate_batches, join_batches
-from quorumlog.partition.values import Fetch
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.partition.values import Fetch
 
 offsets = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 

@@ -6,11 +6,11 @@ import pytest
 
 from quorumlog.api.log_service import LogService
 from quorumlog.api.records_service import RecordsService
-from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.errors import InvalidArgument
-from quorumlog.partition import scans
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.partition import scans
 from support.requests import produce
 from support.steps import let_steps_take
 

@@ -9,10 +9,10 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
-from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import Draft, Kind, join_batches
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
+from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.types import DEFAULT_TOPIC, given_time_ms
 from support.brokers import Brokers
 from support.call_counts import counted_calls

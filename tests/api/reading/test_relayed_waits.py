@@ -2,8 +2,8 @@
 
 import asyncio
 
-from quorumlog.broker.leader_relay import RETRY_BUDGET_S, LeaderRelay
 from quorumlog.protocol.topic_id import ANY_TOPIC
+from quorumlog.server.broker.leader_relay import RETRY_BUDGET_S, LeaderRelay
 
 
 async def test_the_next_leader_gets_only_the_rest_of_the_wait(cluster):

@@ -7,16 +7,16 @@ from contextlib import aclosing
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog._base.runtime.scheduler import CLIENT
+from quorumlog._shared.net import local_calls
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.response_memory import POOL_BYTES, Hold, ResponseMemory
 from quorumlog.errors import Overloaded
 from quorumlog.local.sessions import Session
 from quorumlog.log.format.compression import readable_methods
-from quorumlog.net import local_calls
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.broker.response_memory import POOL_BYTES, Hold, ResponseMemory
 from support.handler_calls import settle
 from support.requests import produce, values_of
 

@@ -6,12 +6,12 @@ from itertools import product
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
 from quorumlog.api.reading import tail_encoder, tail_stream
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.access.callers import LOCAL_CALLER
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_PACKED_BYTES
 from support.handler_calls import duplex_of, failure, settle
 from support.requests import produce, values_of

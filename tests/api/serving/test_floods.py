@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient
+from quorumlog._shared.net.channels import MAX_PENDING_CALLS, open_blocking_channel
 from quorumlog.api.serving.grpc_handlers import BULK_METHODS, GrpcHandlers
-from quorumlog.net.channels import MAX_PENDING_CALLS, open_blocking_channel
 from support.scrapes import node_in
 
 FLOODED = "/quorumlog.v1.Records/Append"

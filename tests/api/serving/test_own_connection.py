@@ -6,8 +6,8 @@ import pytest
 
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import Closed, OutcomeUnknown, Unavailable, UnknownTopic
-from quorumlog.node.ports.own_clients import OwnConnection
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.node.ports.own_clients import OwnConnection
 from support.handler_calls import settle
 from support.requests import produce, values_of
 

@@ -8,13 +8,13 @@ from contextlib import suppress
 import grpc
 import pytest
 
+from quorumlog._base.runtime.metrics import Histogram
+from quorumlog._shared.net.channels import listen_at, open_channel
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.grpc_handlers import handler_of
 from quorumlog.api.serving.methods import Method, MethodTable
 from quorumlog.errors import Overloaded
-from quorumlog.net.channels import listen_at, open_channel
-from quorumlog.net.tcp_streams.listener import StreamListener
-from quorumlog.runtime.metrics import Histogram
 
 SERVICE = "quorumlog.v1.Admin"
 PATH = f"/{SERVICE}/Status"

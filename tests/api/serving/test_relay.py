@@ -10,16 +10,16 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient, PermissionDenied, QuotaExceeded, Rule, Unauthenticated
+from quorumlog._base.runtime.scheduler import CLIENT
+from quorumlog._shared.permissions.tokens import bearer
 from quorumlog.api.serving import grpc_relay
-from quorumlog.broker.response_memory import Hold
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.routing.one_cluster import GET_METADATA, ask_cluster
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import Unavailable
-from quorumlog.permissions.tokens import bearer
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.server.broker.response_memory import Hold
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of
 from support.group_members import records_of, send
@@ -187,7 +187,7 @@ async def test_an_older_node_gets_no_relayed_call(site, monkeypatch):
 
 
 async def test_a_response_beyond_the_budget_ends_its_call_with_an_open_outcome(site, monkeypatch):
-    monkeypatch.setattr("quorumlog.broker.response_memory.UNCOUNTED_BYTES", 40_000)
+    monkeypatch.setattr("quorumlog.server.broker.response_memory.UNCOUNTED_BYTES", 40_000)
     monkeypatch.setattr(grpc_relay, "STALL_S", 0.01)
     memory = site.entry.broker.response_memory
     async with through(site, await site.login("large")) as connection:

@@ -7,21 +7,21 @@ import sys
 import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
-from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.health_service import HealthService
 from quorumlog.errors import InvalidArgument
+from quorumlog.server.access.callers import LOCAL_CALLER
 from support.handler_calls import settle
 
 
 @pytest.mark.long
 def test_the_services_load_neither_grpc_nor_tls_nor_gossip():
     program = (
-        "import sys, quorumlog.api.services, quorumlog.broker.broker\n"
-        "import quorumlog.control.controller\n"
+        "import sys, quorumlog.api.services, quorumlog.server.broker.broker\n"
+        "import quorumlog.server.control.controller\n"
         "print(*sys.modules)"
     )
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    slow = ("grpc", "google.rpc", "quorumlog.discovery", "quorumlog.net.tls.certificates")
+    slow = ("grpc", "google.rpc", "quorumlog.discovery", "quorumlog._shared.net.tls.certificates")
     assert [name for name in loaded if name.startswith(slow)] == []
 
 

@@ -10,13 +10,13 @@ import pytest
 from grpc_health.v1 import health_pb2
 from structlog.testing import capture_logs
 
+from quorumlog._shared.net.channels import open_channel
+from quorumlog._shared.net.rpc_status import error_from_rpc
 from quorumlog.api.health_service import HEALTH, HealthService
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.errors import InvalidArgument, UnknownTopic
-from quorumlog.net.channels import open_channel
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import (
     peer_pb2,
     proglog_pb2,

@@ -7,9 +7,9 @@ import pytest
 from google.protobuf.descriptor import Descriptor
 
 from quorumlog import AsyncClient, NodeTooOld, __version__
+from quorumlog._shared.net.channels import open_channel
+from quorumlog._shared.net.rpc_status import error_from_rpc
 from quorumlog.api.serving.unknown_fields import FIRST_HINT, MAX_FIELDS, decode_known
-from quorumlog.net.channels import open_channel
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import backup_pb2, peer_pb2, permissions_pb2, plain_pb2, table_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 

@@ -10,9 +10,10 @@ import pytest
 from google.rpc.error_details_pb2 import LocalizedMessage
 from google.rpc.status_pb2 import Status
 
+from quorumlog._shared.net.channels import SERVER_OPTIONS, open_channel
+from quorumlog._shared.net.rpc_status import error_from_rpc
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
@@ -20,8 +21,6 @@ from quorumlog.errors import (
     QuorumlogError,
     UnknownTopic,
 )
-from quorumlog.net.channels import SERVER_OPTIONS, open_channel
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import (
     plain_pb2,
     plain_pb2_grpc,
@@ -30,6 +29,7 @@ from quorumlog.protocol._pb import (
     quorumlog_pb2,
     quorumlog_pb2_grpc,
 )
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.brokers import Brokers
 from support.grpc_servers import stop_server

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog._shared.net.tcp_streams.connection import TcpConnection
+from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, length_prefix
 from quorumlog.errors import InvalidArgument
-from quorumlog.net.tcp_streams.connection import TcpConnection
-from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, length_prefix
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.access.callers import LOCAL_CALLER
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.handler_calls import settle
 from support.requests import produce

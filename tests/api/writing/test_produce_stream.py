@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.access.callers import LOCAL_CALLER, Caller
+from quorumlog._base.runtime.scheduler import Work
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument, Overloaded
 from quorumlog.log.format.batch import CODEC_ZSTD
 from quorumlog.log.format.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.scheduler import Work
+from quorumlog.server.access.callers import LOCAL_CALLER, Caller
+from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle

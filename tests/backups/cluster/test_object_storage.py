@@ -31,11 +31,11 @@ from quorumlog.log.format.batch import Draft, Kind, iterate_batches, join_batche
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.log import Log
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.objects import encode_extents
-from quorumlog.partition.bucket.reader import BucketReader
-from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
-from quorumlog.partition.machine import PartitionMachine
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.server.partition.bucket.objects import encode_extents
+from quorumlog.server.partition.bucket.reader import BucketReader
+from quorumlog.server.partition.bucket.storage import ObjectStorage, TieringConfig
+from quorumlog.server.partition.machine import PartitionMachine
 from sim.restore.over_the_network import SimBucket, damage_of
 from support.cluster_backups import at_a_site, restore_node
 

@@ -1,10 +1,10 @@
 """Passwords, and the rules of Kafka's ACLs, come back from a backup of the cluster."""
 
 from quorumlog import Rule
+from quorumlog._shared.permissions.tokens import digest_of
 from quorumlog.backups.contents import read_metadata
-from quorumlog.kafka.scram import Login
 from quorumlog.log.config import LogConfig
-from quorumlog.permissions.tokens import digest_of
+from quorumlog.server.kafka.scram import Login
 from support.cluster_backups import at_a_site, restore_node
 from support.kafka_security import SHA_256, ScramClient, set_natively
 

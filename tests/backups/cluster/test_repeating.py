@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from quorumlog._base.ports import BucketRefused
 from quorumlog.backups.cluster.stored.repeating import repeated
 from quorumlog.errors import Unavailable
-from quorumlog.ports import BucketRefused
 from support.cluster_backups import at_a_site
 from support.virtual_time import simulated
 

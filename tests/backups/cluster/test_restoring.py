@@ -7,9 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
+from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
 from quorumlog.backups.cluster.restoring.fencing import TokenLimit
 from quorumlog.backups.cluster.restoring.plan import Plan
-from quorumlog.broker.backups import staging
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -22,12 +22,12 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.metadata import snapshot as metadata_snapshot
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.client_state_commands import RaiseFence, client_state_draft
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.restore_info import RestoreInfo
-from quorumlog.tables.commands import TOKENS_PER_TABLE
+from quorumlog.server.broker.backups import staging
+from quorumlog.server.metadata import snapshot as metadata_snapshot
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.client_state_commands import RaiseFence, client_state_draft
 from quorumlog.types import RecordData
 from support.cluster_backups import at_a_site, restore_node, stored_values
 

@@ -21,7 +21,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.metadata.model import LastBackup
+from quorumlog.server.metadata.model import LastBackup
 from quorumlog.types import RecordData
 from sim.restore.over_the_network import damage_of
 from support.cluster_backups import at_a_site, restore_node, stored_records, stored_values
@@ -67,7 +67,7 @@ async def test_a_backup_continues_when_the_leader_fails_in_the_middle_of_a_log(s
             if len(puts) == 3:
                 site.cluster.crash(leader)
 
-    monkeypatch.setattr("quorumlog.broker.backups.reading.READ_BYTES", 1)
+    monkeypatch.setattr("quorumlog.server.broker.backups.reading.READ_BYTES", 1)
     site.bucket.before = crash_at_the_third_object
     await site.back_up()
     assert not leader.up

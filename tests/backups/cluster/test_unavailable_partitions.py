@@ -18,10 +18,10 @@ from backups.test_kafka_transactions import (  # noqa: F401
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.restoring.point import Point
 from quorumlog.backups.cluster.restoring.topic import restore_topic
-from quorumlog.broker.backups.reading import LogReading
 from quorumlog.cli.main import run
 from quorumlog.errors import Corrupt, NotLeader, Unavailable
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS
+from quorumlog.server.broker.backups.reading import LogReading
 from support.cluster_backups import TIMEOUT_S, at_a_site, restore_node, stored_values
 
 pytestmark = pytest.mark.long

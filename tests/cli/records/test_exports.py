@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from quorumlog.files.export import csv as csv_output
+from quorumlog.cli.files.export import csv as csv_output
 from quorumlog.types import RecordData
 from support.exporting import export
 from support.hooked_cluster import fill
@@ -34,9 +34,9 @@ def csv_rows(data):
 
 @pytest.fixture
 def small_chunks(monkeypatch):
-    monkeypatch.setattr("quorumlog.arrow.frames.CHUNK_BYTES", 1)
-    monkeypatch.setattr("quorumlog.arrow.frames.SAMPLE_BYTES", 1)
-    monkeypatch.setattr("quorumlog.files.export.parquet.ROW_GROUP_BYTES", 1)
+    monkeypatch.setattr("quorumlog._shared.arrow.frames.CHUNK_BYTES", 1)
+    monkeypatch.setattr("quorumlog._shared.arrow.frames.SAMPLE_BYTES", 1)
+    monkeypatch.setattr("quorumlog.cli.files.export.parquet.ROW_GROUP_BYTES", 1)
 
 
 def test_csv_says_once_that_it_escapes_and_how_to_turn_that_off(cluster):
@@ -184,8 +184,8 @@ def test_a_field_of_several_types_becomes_text(cluster, small_chunks, first, lat
 def test_many_kinds_of_event_are_written_in_bounded_row_groups(cluster, monkeypatch):
     """Each row has 4 of the 200 columns, so the columns are much larger than the JSON."""
     limit_bytes = 256 * 1024
-    monkeypatch.setattr("quorumlog.arrow.json_columns.PIECE_BYTES", limit_bytes)
-    monkeypatch.setattr("quorumlog.files.export.parquet.ROW_GROUP_BYTES", limit_bytes)
+    monkeypatch.setattr("quorumlog._shared.arrow.json_columns.PIECE_BYTES", limit_bytes)
+    monkeypatch.setattr("quorumlog.cli.files.export.parquet.ROW_GROUP_BYTES", limit_bytes)
     events = [{f"kind{n % 50}_{field}": n for field in range(4)} for n in range(2000)]
     fill(cluster.add_topic("t")[0], [json.dumps(each).encode() for each in events])
     done = export(cluster, *PARQUET_FIELDS)

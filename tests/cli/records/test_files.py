@@ -273,8 +273,8 @@ def test_csv_has_a_column_for_the_fields_of_all_values(cluster):
 def test_parquet_exports_continue_at_a_checkpoint(cluster, monkeypatch):
     import pyarrow.parquet as pq
 
-    monkeypatch.setattr("quorumlog.arrow.frames.CHUNK_BYTES", 1)
-    monkeypatch.setattr("quorumlog.files.export.parquet.ROW_GROUP_BYTES", 1)
+    monkeypatch.setattr("quorumlog._shared.arrow.frames.CHUNK_BYTES", 1)
+    monkeypatch.setattr("quorumlog.cli.files.export.parquet.ROW_GROUP_BYTES", 1)
     (partition,) = cluster.add_topic("t")
     for first in (0, 2):
         fill(partition, [b'{"n":%d}' % n for n in (first, first + 1)])

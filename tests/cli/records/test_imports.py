@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from cli.records.test_files import cli, client, directory, stored  # noqa: F401  # fixtures
+from quorumlog.cli.files.importing import sample
 from quorumlog.cli.records import file_import, import_run
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.files.importing import sample
 from quorumlog.types import MAX_RECORD_BYTES, RecordData
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

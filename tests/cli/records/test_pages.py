@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from quorumlog.cli.files.export.csv import CsvOutput
 from quorumlog.client.reports.documents import record_document
-from quorumlog.files.export.csv import CsvOutput
 from support.call_counts import counted_calls
 from support.compacted_batches import compacted
 from support.exporting import export

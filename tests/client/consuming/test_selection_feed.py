@@ -9,9 +9,9 @@ import pytest
 
 from quorumlog import OutcomeUnknown, TopicRecreated, Unavailable, UnknownTopic
 from quorumlog.api.reading import selection_stream
-from quorumlog.broker.broker import Broker
 from quorumlog.client.consuming import selection_feed
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent, Query
+from quorumlog.server.broker.broker import Broker
 from support.coordinators import in_cluster, new_client, on_nodes
 
 

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
+from quorumlog._base.runtime import pacer
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming import pull_reader
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
-from quorumlog.runtime import pacer
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 

@@ -5,14 +5,14 @@ from collections import Counter
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from quorumlog.groups.assignor import needed_writes
-from quorumlog.groups.balance import balanced
-from quorumlog.groups.control import rows_of
-from quorumlog.groups.ports import Layout
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
+from quorumlog.server.groups.assignor import needed_writes
+from quorumlog.server.groups.balance import balanced
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.groups.ports import Layout
 from support.thorough import times
 
 SEATS = st.sampled_from("abcde")

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from quorumlog import InvalidArgument, Reject
-from quorumlog.broker.limits import Limits
-from quorumlog.groups import dead_letters, queue_state
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.groups import dead_letters, queue_state
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 from support.coordinators import new_client, on_nodes
 from support.group_members import drain, fail_leader, fill, letters, records_of, send, take

@@ -9,15 +9,15 @@ from itertools import count
 import pytest
 
 from quorumlog import deliver_after
-from quorumlog.broker.tables import NodeTables
-from quorumlog.groups import queue_state
-from quorumlog.groups.queue_state import QueueState, unfinished_limit
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState, size_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings, Source
 from quorumlog.protocol.pending_jobs import CHUNK, IS_SCHEDULED, Content, Pending, encode_states
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState, size_of
+from quorumlog.server.broker.tables import NodeTables
+from quorumlog.server.groups import queue_state
+from quorumlog.server.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes
 from support.group_members import drain, fail_leader, fill, send, take

@@ -6,7 +6,7 @@ from contextlib import closing
 from contextvars import copy_context
 from unittest.mock import patch
 
-from quorumlog.handlers.threads import HandlerThreads
+from quorumlog._shared.handlers.threads import HandlerThreads
 from support.events import logged
 
 _GIVE_UP_S = 20

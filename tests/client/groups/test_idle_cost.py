@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from quorumlog import deliver_after
-from quorumlog.groups.assignor import Assignor
-from quorumlog.groups.queue_server import QueueServer
+from quorumlog.server.groups.assignor import Assignor
+from quorumlog.server.groups.queue_server import QueueServer
 from quorumlog.types import RecordData
 from support.coordinators import in_cluster, on_nodes
 from support.group_members import Reader, fail_leader, fill, send

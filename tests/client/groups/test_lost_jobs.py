@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog import InvalidArgument, deliver_after
-from quorumlog.groups import queue_state
+from quorumlog.server.groups import queue_state
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes
 from support.group_members import Reader, drain, fail_leader, fill, letters, send, take

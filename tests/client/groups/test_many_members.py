@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack
 import pytest
 
 from quorumlog import OffsetOutOfRange
+from quorumlog._shared.tables import events
 from quorumlog.client.consuming.offset_lists import OffsetLists
 from quorumlog.protocol import group_keys as keys
-from quorumlog.tables import events
 from support.coordinators import dead_holder, on_nodes
 from support.group_members import Reader, fill, positions
 from support.waiting import until

@@ -6,14 +6,14 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorumlog.groups.control import rows_of
-from quorumlog.groups.queue_state import QueueState
+from quorumlog._base.runtime.budgets import Account
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, WAS_LOST, Content, Pending
-from quorumlog.runtime.budgets import Account
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.groups.queue_state import QueueState
 from support.thorough import times
 
 SOURCES = Source("t", 1, 0), Source("t", 1, 1)

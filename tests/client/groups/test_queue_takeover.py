@@ -2,12 +2,12 @@
 
 import pytest
 
-from quorumlog.groups import key_order, queue_state
-from quorumlog.groups.queue_state import QueueState
+from quorumlog._shared.tables.changes import Changes
+from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.pending_jobs import CHUNK, Pending, encode_chunk
-from quorumlog.tables.changes import Changes
-from quorumlog.tables.state import TableState
+from quorumlog.server.groups import key_order, queue_state
+from quorumlog.server.groups.queue_state import QueueState
 
 SOURCE = keys.Source("t", 1, 0)
 CHUNKS, KEYS = 70, 50

@@ -15,9 +15,9 @@ from quorumlog import (
     deliver_after,
     deliver_at,
 )
-from quorumlog.groups import queue_state
 from quorumlog.log.format.batch import Draft
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.server.groups import queue_state
 from quorumlog.types import RecordData
 from sim.clock import SimClock
 from sim.rpc import SimConnection

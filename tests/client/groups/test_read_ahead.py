@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from quorumlog.groups import queue_state
-from quorumlog.groups.reading import LaneReader
-from quorumlog.runtime.budgets import Budgets
+from quorumlog._base.runtime.budgets import Budgets
+from quorumlog.server.groups import queue_state
+from quorumlog.server.groups.reading import LaneReader
 from support.coordinators import on_nodes
 from support.group_members import drain, fill, send, take
 

@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from quorumlog.broker.tables import NodeTables
 from quorumlog.client.consuming.head_start import HEAD_START_S
 from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.server.broker.tables import NodeTables
 from support.coordinators import on_nodes
 from support.group_members import fill, send
 

@@ -6,8 +6,8 @@ import random
 import pytest
 
 from quorumlog import InvalidArgument, RetryLater
-from quorumlog.groups import queue_changes, queue_state
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.server.groups import queue_changes, queue_state
 from quorumlog.types import MAX_RECORD_BYTES, RecordData
 from support.coordinators import on_nodes
 from support.group_members import drain, fail_leader, fill, letters, send, take

@@ -24,18 +24,18 @@ from quorumlog import (
     WrongExpectedOffset,
     WrongExpectedVersion,
 )
+from quorumlog._shared.tables import state
+from quorumlog._shared.tables.replica import TableReplica
 from quorumlog.api.writing import write_attempts
-from quorumlog.cleaning.local_compaction import LocalCompactionReconciler
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
-from quorumlog.partition.leader import LedPartition
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import EPOCH_AGE_S
 from quorumlog.protocol.leader_epochs import LeaderEpochs
 from quorumlog.protocol.names import QUEUE_TABLE
-from quorumlog.tables import state
-from quorumlog.tables.replica import TableReplica
+from quorumlog.server.cleaning.local_compaction import LocalCompactionReconciler
+from quorumlog.server.partition.leader import LedPartition
 from sim.process import Process
 from sim.rpc import Session
 from support.coordinators import in_cluster, new_client, on_nodes

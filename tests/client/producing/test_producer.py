@@ -24,8 +24,8 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.log.format.records import encode_fields
-from quorumlog.partition.producers import ProducerTable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.server.partition.producers import ProducerTable
 from quorumlog.types import RecordData
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import block, run, simulated

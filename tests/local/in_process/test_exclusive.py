@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk, ThreadExecutor
 from quorumlog.errors import (
     LogLocked,
     PermissionDenied,
@@ -26,7 +27,6 @@ from quorumlog.local.node.executor_share import OrderedShare
 from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
-from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from support.shared_directories import delete_in_one_step, released_afterwards
 from support.waiting import wait_for
 
@@ -286,7 +286,7 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (500, 1000))
 os.umask(0o22)
 os.mkdir("data")
 Path("data/quorumlog.toml").write_text('log_level = "debug"')
-import quorumlog.runtime.logger
+import quorumlog._base.runtime.logger
 before, started = settings(), []
 events = "os.fork", "os.posix_spawn", "subprocess.Popen"
 sys.addaudithook(lambda event, arguments: event in events and started.append(arguments))

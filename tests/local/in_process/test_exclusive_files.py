@@ -9,13 +9,13 @@ from unittest.mock import patch
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime import system
+from quorumlog._base.runtime.cached_reads import WouldBlock, without_locks
+from quorumlog._base.runtime.system import SystemFile
 from quorumlog.errors import StorageError
 from quorumlog.local.in_process import exclusive_files
 from quorumlog.local.in_process.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
 from quorumlog.log.key_index.store import NOTHING_COVERED
-from quorumlog.runtime import system
-from quorumlog.runtime.cached_reads import WouldBlock, without_locks
-from quorumlog.runtime.system import SystemFile
 
 
 @pytest.fixture

@@ -3,12 +3,12 @@
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime import cached_reads
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.log.reading.view import LogView
-from quorumlog.runtime import cached_reads
 from support.direct_calls import counted
 from support.waiting import wait_for
 

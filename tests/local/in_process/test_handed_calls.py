@@ -13,15 +13,15 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 import quorumlog
 from quorumlog import ABSENT, Closed, InvalidArgument, Unavailable, WrongExpectedVersion
+from quorumlog._base.runtime.background_loop import _Call
+from quorumlog._base.runtime.calling_thread import Latch
+from quorumlog._shared.net import local_calls as calls
 from quorumlog.client.local_transport import HandedCall, LocalConnector
 from quorumlog.errors import UnusableDirectory
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.files.unchanged import UnchangedDirectory
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.local.sessions import Session
-from quorumlog.net import local_calls as calls
-from quorumlog.runtime.background_loop import _Call
-from quorumlog.runtime.calling_thread import Latch
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.direct_calls import counted, interrupted_at, once
 from support.waiting import wait_for

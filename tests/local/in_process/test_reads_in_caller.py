@@ -11,6 +11,7 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, Closed
+from quorumlog._base.runtime import cached_reads
 from quorumlog.client.local_transport import HandedCall
 from quorumlog.errors import DirectoryChanged, HistoryLost, UnknownTopic
 from quorumlog.eventstore import NewEvent
@@ -18,9 +19,8 @@ from quorumlog.local.in_process import exclusive_files
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import PageReader
-from quorumlog.partition.key_reads import read_page_now
-from quorumlog.partition.leader import LedPartition
-from quorumlog.runtime import cached_reads
+from quorumlog.server.partition.key_reads import read_page_now
+from quorumlog.server.partition.leader import LedPartition
 from support.direct_calls import counted, interrupted_at, once
 from support.waiting import wait_for
 
@@ -124,7 +124,7 @@ def test_a_stream_on_disk_is_read_by_the_node_once(client, store, path, requests
 
 
 def test_a_long_stream_in_use_needs_no_request(client, store, node, requests, monkeypatch):
-    monkeypatch.setattr("quorumlog.partition.key_pages.KEPT_S", 3600)
+    monkeypatch.setattr("quorumlog.server.partition.key_pages.KEPT_S", 3600)
     (index,) = node.core.controller.key_indexes.values()
     texts = [f"{number:0150}" for number in range(900)]
     store.append("long", *(NewEvent(text, "Written") for text in texts))

@@ -10,7 +10,7 @@ import quorumlog
 from quorumlog.local.ignored_settings import ONLY_FOR_SERVE
 from quorumlog.local.node.settings import config_of
 from quorumlog.log.segments.key_ring import write_new_key
-from quorumlog.node.config import NodeConfig
+from quorumlog.server.node.config import NodeConfig
 
 PATHS = ["keys", "audit_log", "object_storage"]
 MODES = [True, pytest.param(False, marks=pytest.mark.slow)]

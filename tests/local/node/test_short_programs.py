@@ -16,8 +16,8 @@ from quorumlog.local.node import last_run
 from quorumlog.local.node.first_use import OPEN_ALL_AFTER_S
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Resources
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from sim.loop import SimLoop

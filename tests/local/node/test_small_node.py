@@ -14,9 +14,9 @@ from quorumlog.local.in_process.hosting import serve_link
 from quorumlog.local.in_process.memory import InlineExecutor, MemoryKeyStores
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Resources
 from quorumlog.replication.quiescence.quiescer import Quiescer
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from support.steps import let_steps_take

@@ -9,6 +9,7 @@ from threading import Event
 
 import pytest
 
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import ConfigError, Corrupt
 from quorumlog.log.cleaning import compaction_pass
 from quorumlog.log.cleaning.compaction import Compactor
@@ -18,7 +19,6 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import SPARSE, Draft, Kind, iterate_batches
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
-from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.storage.keyed import ALWAYS, CONFIG, KeyedLog, WallClock

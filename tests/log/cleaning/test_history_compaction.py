@@ -6,11 +6,11 @@ import pytest
 
 import quorumlog
 from quorumlog import Compaction, ConfigError, EmbeddedLog
+from quorumlog._base.runtime.memory_disk import MemoryDisk
+from quorumlog._base.runtime.system import SystemClock
 from quorumlog.embedded.options import Options
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.store import MemoryKeyStore
-from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.runtime.system import SystemClock
 
 KEYS = (b"a", b"b", b"c")
 

@@ -6,9 +6,7 @@ from itertools import product
 
 import pytest
 
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidBatch, ProtocolError
-from quorumlog.kafka.batches import incoming
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
@@ -24,6 +22,8 @@ from quorumlog.log.format.compression import MAX_DECODED_BYTES, compress, plain_
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_record, encode_sparse_body
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches import incoming
 from quorumlog.types import RecordData
 from support.call_counts import counted_calls
 from support.kafka_batches import Sent, built, finished

@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 
+from quorumlog._base.runtime.cursor import Position
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     RecordCodec,
@@ -22,7 +23,6 @@ from quorumlog.log.format.records import decode_records, encode_record
 from quorumlog.log.key_index import reading
 from quorumlog.log.key_index.reading import records_in
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
-from quorumlog.runtime.cursor import Position
 from quorumlog.types import RecordData
 from support.call_counts import counted_calls
 from support.versioned_batches import mixed_batches, records_of_each, single_batches, with_times

@@ -10,6 +10,7 @@ import pytest
 
 import quorumlog
 from quorumlog import Compaction
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import Corrupt, OffsetOutOfRange
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import TRANSACTIONAL, Batch, Draft, gap_batch
@@ -21,7 +22,6 @@ from quorumlog.log.key_index.versions import with_versions
 from quorumlog.log.positions.file import HEAD_BYTES, ROW_BYTES, encode_rows
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import RecordData
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import DIRECTORY, open_log

@@ -7,9 +7,9 @@ import pytest
 
 import quorumlog
 from quorumlog import QueryConflict
+from quorumlog._base.runtime import system
 from quorumlog.eventstore import NewEvent, Query
 from quorumlog.log.key_index import query_read
-from quorumlog.runtime import system
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 

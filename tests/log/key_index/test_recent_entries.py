@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog.errors import ConditionFailed
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
@@ -17,7 +18,6 @@ from quorumlog.log.key_index.recent import Committed, RecentKeys
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.log import Log
-from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.types import MAX_VERSION, KeySpan, Offset, RecordData
 from sim.storage.batches import FixedClock
 

@@ -1,9 +1,9 @@
 """The unflushed rows of many key indexes."""
 
+from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog.log.key_index.runs.layers import Layers
 from quorumlog.log.key_index.runs.rows import State
 from quorumlog.log.key_index.store import RowBudget
-from quorumlog.runtime.memory_disk import MemoryDisk
 
 LIMIT_BYTES = 200_000
 

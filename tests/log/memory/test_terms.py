@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, cached, may_block
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.log import Log, LogConfig
-from quorumlog.runtime.cached_reads import WouldBlock, cached, may_block
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 

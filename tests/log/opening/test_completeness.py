@@ -12,11 +12,11 @@ from random import Random
 import pytest
 
 import quorumlog
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.cli.main import run
 from quorumlog.errors import Corrupt, IncompleteLog
 from quorumlog.log.opening.segment_list import LIST_NAME, load_list, save_durable_index
 from quorumlog.log.writing.segment_list_updater import SEGMENTS_BETWEEN
-from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, append, open_complete
 

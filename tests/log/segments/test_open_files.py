@@ -5,10 +5,10 @@ import resource
 from dataclasses import replace
 from random import Random
 
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.segments.segment_files import OpenSegment
-from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
 from sim.storage.batches import append, open_log
 

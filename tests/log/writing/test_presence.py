@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from quorumlog._base.runtime.durable_files import replace_file
 from quorumlog.errors import DiskFull, LogFenced
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
@@ -12,7 +13,6 @@ from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.writing.presence import CHECK_INTERVAL_S
-from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import RecordData
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock

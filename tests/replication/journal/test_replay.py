@@ -8,6 +8,7 @@ from itertools import count
 
 import pytest
 
+from quorumlog._base.runtime.durable_files import replace_file
 from quorumlog.errors import (
     Corrupt,
     IncompleteLog,
@@ -26,7 +27,6 @@ from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.journal.files import empty_journal
 from quorumlog.replication.journal.repair import JournalRepair
-from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import RaftGroupId
 from sim.corruption import copy_directory
 from sim.mutants_of_journal import STALE_ENTRIES_COUNT, TERM_NOT_COMPARED, TRIMMED_TOO_EARLY

@@ -2,7 +2,6 @@
 
 import pytest
 
-from quorumlog.cleaning import aborted
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import HEADER_SIZE, Draft, decode_header
 from quorumlog.log.format.records import encode_body
@@ -11,9 +10,10 @@ from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.state_snapshot import snapshot_name
-from quorumlog.partition.key_reads import read_page
 from quorumlog.replication.catch_up.resync import quarantined_directories
 from quorumlog.replication.repair.damage import BUCKET, NO_COPY, Outlook
+from quorumlog.server.cleaning import aborted
+from quorumlog.server.partition.key_reads import read_page
 from quorumlog.types import RecordData
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of
 from support.virtual_time import simulated

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
+from quorumlog._shared.tables._pb import stored_pb2 as stored
+from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
+from quorumlog._shared.tables.rows import FENCE, LEASE, OWN, PARTS, StoredRow, decode_rows
+from quorumlog._shared.tables.state import TableState
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Change, Entry
 from quorumlog.log.format.batch import Batch
-from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables.commands import TOKENS_PER_TABLE
-from quorumlog.tables.rows import FENCE, LEASE, OWN, PARTS, StoredRow, decode_rows
-from quorumlog.tables.state import TableState
 from sim.history import GroupHistory, Violation
 
 EXPIRING: Final = "expiring "

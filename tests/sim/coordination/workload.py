@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog._shared.tables.replica import TableReplica
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
-from quorumlog.tables.replica import TableReplica
 from quorumlog.types import RaftGroupId
 from sim.clock import SimClock
 from sim.coordination.clients import (

@@ -10,7 +10,7 @@ It knows only what is on the disks and in the responses, and these rules:
 - A node serves only in this cluster.
 """
 
-from quorumlog.node.identity import Identity, Proposal, Seat
+from quorumlog.server.node.identity import Identity, Proposal, Seat
 from quorumlog.types import NodeId
 from sim.history import Violation
 from sim.trace import Trace

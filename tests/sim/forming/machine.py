@@ -13,16 +13,16 @@ from typing import Any, Final
 
 import grpc
 
+from quorumlog._base.ports import Member, Membership, MemberState
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
-from quorumlog.node.identity import Identity, Seat
-from quorumlog.node.joining import announcement, claims
-from quorumlog.node.joining.bootstrap import Bootstrap
-from quorumlog.node.storage import DataDirectory
-from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.server.node.identity import Identity, Seat
+from quorumlog.server.node.joining import announcement, claims
+from quorumlog.server.node.joining.bootstrap import Bootstrap
+from quorumlog.server.node.storage import DataDirectory
 from quorumlog.types import NodeId
 from sim.disk import SimDisk, SimulatedCrash
 from sim.executor import SimExecutor

@@ -9,10 +9,10 @@ from unittest.mock import patch
 
 from quorumlog.discovery.seeds import SeedFinder
 from quorumlog.errors import QuorumlogError
-from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
-from quorumlog.node.joining import announcement, claims
-from quorumlog.node.joining.bootstrap import Accepted, Bootstrap, NoSeeds
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.server.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.server.node.joining import announcement, claims
+from quorumlog.server.node.joining.bootstrap import Accepted, Bootstrap, NoSeeds
 from sim.forming.scenario import Scenario
 from sim.mutant import Mutant
 

@@ -9,12 +9,12 @@ import random
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._shared.net.peer_calls import Introduction
 from quorumlog.errors import Unavailable
-from quorumlog.metadata.state import MetadataState
-from quorumlog.net.peer_calls import Introduction
-from quorumlog.node.joining import claims
-from quorumlog.node.joining.other_clusters import OtherClusters
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.joining import claims
+from quorumlog.server.node.joining.other_clusters import OtherClusters
 from sim.executor import SimExecutor
 from sim.forming.checker import FormationChecker
 from sim.forming.machine import DATA_DIRECTORY, Machine, World

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 from typing import TypeVarTuple
 
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import (
@@ -20,7 +21,6 @@ from quorumlog.discovery.seeds import SeedFinder
 from quorumlog.discovery.wire.codec import encode_push_pull
 from quorumlog.discovery.wire.messages import Address, Ping, PushPull
 from quorumlog.discovery.wire.stream import StreamDecoder
-from quorumlog.ports import Member, MemberState
 from sim.network import SimNetwork
 from sim.process import Process
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from quorumlog.node.joining.bootstrap import Seeds
-from quorumlog.ports import Member, Membership, MemberState
+from quorumlog._base.ports import Member, Membership, MemberState
+from quorumlog.server.node.joining.bootstrap import Seeds
 from sim.loop import SimLoop
 from sim.process import Process
 

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, TypeVar
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import MemberChanged, SendPacket, StartPushPull
 from quorumlog.discovery.wire.codec import encode_message
 from quorumlog.discovery.wire.messages import Address, Alive, PacketMessage, Ping
 from quorumlog.discovery.wire.packet import decode_packet, encode_packet
-from quorumlog.ports import MemberState
 
 UDP_ALONE: Final = replace(GossipConfig.lan(), stream_probes=False)
 

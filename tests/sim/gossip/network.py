@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.output import (
@@ -21,7 +22,6 @@ from quorumlog.discovery.core.output import (
 from quorumlog.discovery.wire.codec import encode_push_pull
 from quorumlog.discovery.wire.messages import Address, Ping, PushPull
 from quorumlog.discovery.wire.stream import StreamDecoder
-from quorumlog.ports import MemberState
 
 JOIN_RETRY_S = 1.0
 LOOK_EVERY_S = 0.01

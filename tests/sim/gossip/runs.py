@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
-from quorumlog.ports import MemberState
 from sim.gossip.bounds import Bounds
 from sim.gossip.network import GossipNetwork, Node
 

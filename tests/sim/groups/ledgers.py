@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import Any
 
+from quorumlog._shared.tables.rows import StoredRow
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
-from quorumlog.groups import queue_state
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.pending_jobs import Pending
-from quorumlog.tables.rows import StoredRow
+from quorumlog.server.groups import queue_state
 from sim.coordination.ledger import Ledger
 from sim.history import GroupHistory, Violation
 from support.faults.group_programs import INPUT_PARTITIONS, assignment_of

@@ -13,11 +13,11 @@ from unittest.mock import patch
 
 from quorumlog.client.groups import joining
 from quorumlog.errors import Unavailable
-from quorumlog.groups import queue_state
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.records import decode_records
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.names import dead_letter_topic
+from quorumlog.server.groups import queue_state
 from sim.clock import SimClock
 from sim.coordination.workload import with_clients
 from sim.groups.ledgers import GroupLedger, QueueLedger

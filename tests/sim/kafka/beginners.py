@@ -4,7 +4,7 @@ import asyncio
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.clients import Client, Retry
 from sim.node import SimNode

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from quorumlog.errors import Unavailable
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.ports import METHOD
 from sim.process import Process

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.groups.stores.shared import scope_of
-from quorumlog.kafka.wire.codes import Code
+from quorumlog._shared.tables.rows import decode_rows
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUPS
-from quorumlog.tables.rows import decode_rows
+from quorumlog.server.groups.stores.shared import scope_of
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import GroupHistory, Violation
 
 NOT_STORED: Final = (

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.clients import MOVED, Retry
 from sim.kafka.group_ledger import NOT_STORED

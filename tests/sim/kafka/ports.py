@@ -7,16 +7,16 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.access.callers import Caller, Credentials
+from quorumlog._base.ports import Member, MemberState
 from quorumlog.api.serving.duplex import Receive, Send
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import NotFound, Overloaded, StorageError, Unavailable
-from quorumlog.kafka.call import KafkaNode
-from quorumlog.kafka.cluster import Cluster
-from quorumlog.kafka.session import Session
-from quorumlog.kafka.stream import Stream
-from quorumlog.ports import Member, MemberState
-from quorumlog.status.gossip_view import KAFKA_TAG, GossipView
+from quorumlog.server.access.callers import Caller, Credentials
+from quorumlog.server.kafka.call import KafkaNode
+from quorumlog.server.kafka.cluster import Cluster
+from quorumlog.server.kafka.session import Session
+from quorumlog.server.kafka.stream import Stream
+from quorumlog.server.status.gossip_view import KAFKA_TAG, GossipView
 from sim.history import Violation
 from sim.loop import SimLoop
 from sim.membership import RosterMembership

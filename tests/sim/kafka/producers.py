@@ -19,7 +19,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.errors import Unavailable
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.clients import MOVED, Client, Connection, Retry
 from sim.kafka.topic_ledger import LOOKS_LIKE_A_GAP, NOT_APPENDED, Attempt, Batch, Change

@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.records import decode_records
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import GroupHistory, Violation
 from sim.topic_recreation import TopicsOfName
 

@@ -19,11 +19,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.cleaning import compaction
-from quorumlog.cleaning.open_partitions import OpenPartition
 from quorumlog.errors import QuorumlogError, TopicExists
-from quorumlog.kafka.groups import coordinator, limits
 from quorumlog.protocol.names import GROUP_TABLE
+from quorumlog.server.cleaning import compaction
+from quorumlog.server.cleaning.open_partitions import OpenPartition
+from quorumlog.server.kafka.groups import coordinator, limits
 from sim.history import GroupHistory, Violation
 from sim.kafka import seeds
 from sim.kafka.group_ledger import GroupLedger

@@ -10,8 +10,8 @@ from typing import Final
 
 from quorumlog.backups.copying import copy_node
 from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.types import NodeId
 from sim.disk import SimDisk, SimulatedCrash
 from sim.machines import Machines

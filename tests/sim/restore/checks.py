@@ -5,12 +5,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 
+from quorumlog._base.ports import Clock
+from quorumlog._shared.tables.rows import Row, decode_rows
 from quorumlog.backups.cluster.catalogs import batch_without_catalog
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.log import Log
-from quorumlog.ports import Clock
-from quorumlog.tables.rows import Row, decode_rows
 from quorumlog.types import RaftGroupId
 from sim.coordination.clients import Evidence
 from sim.coordination.ledger import Ledger

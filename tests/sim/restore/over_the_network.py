@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog._base.ports import StoredObject
 from quorumlog.backups.cluster.calls import ClusterCalls, is_transient
 from quorumlog.backups.cluster.catalogs import batch_without_catalog
 from quorumlog.backups.cluster.restoring import new_objects
@@ -28,7 +29,6 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches
-from quorumlog.ports import StoredObject
 from quorumlog.replication.core.members import Members
 from quorumlog.types import RaftGroupId
 from sim.disk import SimDisk

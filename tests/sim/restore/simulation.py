@@ -24,7 +24,7 @@ from unittest.mock import patch
 from quorumlog.backups.restore import RestoredNode, restore
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.node.storage import DataDirectory
+from quorumlog.server.node.storage import DataDirectory
 from quorumlog.types import METADATA_GROUP
 from sim import clock as clocks
 from sim.clock import SimClock

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Protocol
 
 from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol import group_keys as keys
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import GroupHistory, Violation
 from sim.kafka.group_ledger import Commit, GroupLedger
 from sim.process import Process

@@ -8,8 +8,8 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.kafka_assignments import encode_assignment, partitions_at
+from quorumlog.server.kafka.wire.codes import Code
 from sim.kafka.clients import MOVED, Retry
 from sim.kafka.group_ledger import NOT_STORED
 from sim.seats.ledger import PARTITIONS

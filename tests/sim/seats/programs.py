@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.kafka.wire.codes import Code
+from quorumlog.server.kafka.wire.codes import Code
 from sim.clock import SimClock
 from sim.kafka import seeds as kafka_seeds
 from sim.kafka.clients import Retry

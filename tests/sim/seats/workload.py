@@ -19,8 +19,8 @@ from unittest.mock import patch
 
 from quorumlog.client.groups import joining
 from quorumlog.errors import QuorumlogError
-from quorumlog.kafka.groups import limits
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUPS
+from quorumlog.server.kafka.groups import limits
 from sim.history import GroupHistory, Violation
 from sim.kafka import seeds as kafka_seeds
 from sim.kafka.workload import KafkaClients

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
-from quorumlog.ports import Disk
 from quorumlog.types import RecordData
 
 DIRECTORY = "data"

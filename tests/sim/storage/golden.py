@@ -11,8 +11,6 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from quorumlog.broker.limits import Limits
-from quorumlog.kafka.batches.incoming import AS_SENT, Form, draft_of
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import CODEC_ZSTD, Draft, Kind
 from quorumlog.log.format.compression import compress
@@ -27,6 +25,8 @@ from quorumlog.log.state_snapshot import (
     encode_snapshot,
     save_snapshot,
 )
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.kafka.batches.incoming import AS_SENT, Form, draft_of
 from quorumlog.types import Index, NodeId, Offset, RecordData, Term, given_time_ms
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import DIRECTORY, FixedClock, open_log

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from threading import Event
 
+from quorumlog._base.ports import Disk
 from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import LogConfig
@@ -11,7 +12,6 @@ from quorumlog.log.format.batch import SPARSE, Batch, Draft, Kind
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.log import Log
 from quorumlog.log.throttle import StopSignal
-from quorumlog.ports import Disk
 from quorumlog.types import Index, Record, RecordData
 from sim.storage.batches import DIRECTORY
 

@@ -13,8 +13,8 @@ from unittest.mock import patch
 
 import grpc
 
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.types import NodeId
 from sim.process import PROCESS, Process
 from sim.streams.calls import SimCall, SimContext

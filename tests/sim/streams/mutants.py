@@ -5,12 +5,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._shared.net.tcp_streams.connection import TcpConnection
+from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder
+from quorumlog._shared.net.tcp_streams.listener import StreamListener
+from quorumlog._shared.net.tcp_streams.switching import SWITCH, SwitchingStream
 from quorumlog.api.peers.link import PeerLink
 from quorumlog.errors import Unavailable
-from quorumlog.net.tcp_streams.connection import TcpConnection
-from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder
-from quorumlog.net.tcp_streams.listener import StreamListener
-from quorumlog.net.tcp_streams.switching import SWITCH, SwitchingStream
 from sim.mutant import Mutant
 from sim.streams.scenario import ROOMY, Scenario
 

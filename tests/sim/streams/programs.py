@@ -10,11 +10,11 @@ from typing import Any, Final
 import grpc
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.api.peers.link import PeerLink
 from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.client.grpc_transport import GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import NodeId, RaftGroupId
 from sim.process import Process
 from sim.streams.calls import SimContext

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog._shared.net.tcp_streams import connection
 from quorumlog.api.peers import link as peer_link
 from quorumlog.api.peers.frames import HEAD_SIZE
-from quorumlog.net.tcp_streams import connection
 from sim.campaign import SeedFailed
 from sim.history import Violation
 from sim.isolation import captured_logs, garbage_collector_disabled

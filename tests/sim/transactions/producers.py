@@ -12,9 +12,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.transaction_end import Outcome
 from quorumlog.protocol.transaction_keys import Producer
+from quorumlog.server.kafka.wire.codes import Code
 from sim.history import Violation
 from sim.kafka.clients import MOVED, Retry
 from sim.kafka.readers import Cursor

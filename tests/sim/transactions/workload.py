@@ -16,10 +16,10 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.cleaning import aborted
+from quorumlog._shared.tables.rows import decode_rows
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
-from quorumlog.tables.rows import decode_rows
+from quorumlog.server.cleaning import aborted
 from sim.kafka.topic_ledger import Change
 from sim.kafka.workload import KafkaClients
 from sim.process import Process

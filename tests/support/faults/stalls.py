@@ -24,8 +24,8 @@ from bench.servers import killed_at_the_end
 from bench.slow_disk import SlowDisk
 from examples.local_cluster import LocalCluster
 from quorumlog import Client, QuorumlogError
+from quorumlog._shared.net.channels import open_blocking_channel
 from quorumlog.eventstore import NewEvent
-from quorumlog.net.channels import open_blocking_channel
 from quorumlog.protocol._pb import table_pb2
 from support.faults.namespaces import Namespaces, NotPossible
 

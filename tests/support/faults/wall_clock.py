@@ -7,7 +7,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from quorumlog.runtime.system import SystemClock
+from quorumlog._base.runtime.system import SystemClock
 
 
 def launcher(file: Path) -> tuple[str, ...]:

@@ -13,8 +13,8 @@ import pytest
 from examples.local_cluster import LocalCluster
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client, Unavailable, __version__
+from quorumlog._base.runtime.system import environment_without_settings
 from quorumlog.protocol.releases import level_text
-from quorumlog.runtime.system import environment_without_settings
 from support.waiting import wait_for
 from upgrade.release import DOWNGRADES, REFUSALS, RELEASES, environment_of, level_of
 from upgrade.rolling.history import Stored, prepare, violations

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorumlog.runtime.system import SystemDisk
+from quorumlog._base.runtime.system import SystemDisk
 from sim.disk import SimDisk
 from year.accidents.things import EMPTIED, MISSING, OLDER, TOP, Directory, harmed, kinds_in
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Final, Protocol
 
-from quorumlog.ports import Bucket, Disk
+from quorumlog._base.ports import Bucket, Disk
 
 Tree = Mapping[str, bytes | None]
 """The content of files by their relative paths, with ``TOP`` first. A directory has None."""

@@ -3,7 +3,7 @@
 from datetime import datetime
 
 from quorumlog.log.format import messages
-from quorumlog.scalars import event_time_in_ms
+from quorumlog._base.scalars import event_time_in_ms
 from quorumlog.types import MAX_RECORD_BYTES, NO_HEADERS, RecordData
 
 from libc.stdint cimport uint32_t

@@ -1,6 +1,6 @@
 # What the loops over Kafka's format share. Include buffers.pxi first.
 
-from quorumlog import scalars
+from quorumlog._base import scalars
 from quorumlog.log.format.kafka import work as costs
 
 cdef enum:

@@ -11,6 +11,8 @@ from datetime import datetime
 from itertools import accumulate
 from typing import Final
 
+from quorumlog._base.runtime.varints import Encodings, varint, zigzag
+from quorumlog._base.scalars import as_bytes, event_time_in_ms
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
 from quorumlog.log.format.messages import (
     HEADER_TAG,
@@ -23,8 +25,6 @@ from quorumlog.log.format.messages import (
     parse_body,
     wrong_count,
 )
-from quorumlog.runtime.varints import Encodings, varint, zigzag
-from quorumlog.scalars import as_bytes, event_time_in_ms
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     Buffer,

@@ -14,6 +14,8 @@ run (``kafka/work.py``), and the result is the generator's return value.
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from quorumlog._base.runtime.varints import Encodings, read_varint, varint, zigzag
+from quorumlog._base.scalars import MAX_TIME_MS
 from quorumlog.errors import InvalidBatch, RecordTooLarge
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord, InvalidTimestamp
 from quorumlog.log.format.kafka.layout import (
@@ -27,8 +29,6 @@ from quorumlog.log.format.kafka.layout import (
 from quorumlog.log.format.kafka.work import HEADER, MAX_USUAL_HEADERS, RECORD, WorkMeter
 from quorumlog.log.format.messages import MAX_TIME_BYTES, TIME_TAG, wrong_count
 from quorumlog.log.format.record_forms import Fields, RecordForm, records_of
-from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
-from quorumlog.scalars import MAX_TIME_MS
 from quorumlog.types import NO_HEADERS, Buffer
 
 _GROWTH_BYTES: Final = 8

@@ -14,6 +14,8 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 from google.protobuf.message import DecodeError
 
+from quorumlog._base.runtime.varints import Encodings, read_varint, varint, zigzag
+from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
@@ -34,8 +36,6 @@ from quorumlog.log.format.kafka.work import (
 )
 from quorumlog.log.format.libraries import METHOD_MASK, ZSTD
 from quorumlog.log.format.messages import KEY_TAG, RECORD_TAG, VALUE_TAG, parse_body, time_of
-from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
-from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 
 _ZIGZAG: Final = Encodings(zigzag)

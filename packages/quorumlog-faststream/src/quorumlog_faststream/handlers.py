@@ -14,7 +14,7 @@ from faststream._internal.utils.functions import to_async
 from faststream.exceptions import SetupError
 
 from quorumlog import ConfigError
-from quorumlog.runtime import callables
+from quorumlog._base.runtime import callables
 from quorumlog_faststream.sources import Delivery
 
 DELIVERY: Final[ContextVar[Delivery]] = ContextVar("delivery")

@@ -11,7 +11,7 @@ from math import isfinite
 from typing import Any, Final
 
 from quorumlog import InvalidArgument
-from quorumlog.read_back import field_name
+from quorumlog._base.read_back import field_name
 
 _MASK: Final = "**********"
 

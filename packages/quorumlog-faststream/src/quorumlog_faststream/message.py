@@ -11,9 +11,9 @@ from faststream.exceptions import HandlerException
 from faststream.message import StreamMessage, decode_message
 
 from quorumlog import ConsumedRecord
+from quorumlog._base.runtime.logger import text_of
+from quorumlog._base.scalars import argument
 from quorumlog.protocol.job_headers import delay_ms
-from quorumlog.runtime.logger import text_of
-from quorumlog.scalars import argument
 from quorumlog_faststream.sources import Delivery
 
 CONTENT_TYPE: Final = "content-type"

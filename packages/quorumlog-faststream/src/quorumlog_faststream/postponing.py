@@ -5,7 +5,7 @@ from typing import cast
 
 from faststream import BaseMiddleware
 
-from quorumlog.handlers.failures import postponement
+from quorumlog._shared.handlers.failures import postponement
 from quorumlog_faststream.sources import Delivery
 
 

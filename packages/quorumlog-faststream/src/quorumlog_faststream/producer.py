@@ -17,10 +17,10 @@ from faststream.response import PublishCommand, PublishType, Response
 from faststream.response.response import BatchPublishCommand
 
 from quorumlog import NotFound, Producer, QuorumlogError, RecordData
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._base.scalars import event_time_in_ms
 from quorumlog.client.models import RecordMetadata
 from quorumlog.protocol.job_headers import DELAY_MS, DELIVER_AT_MS, deliver_after
-from quorumlog.runtime.tasks import gather
-from quorumlog.scalars import event_time_in_ms
 from quorumlog_faststream import message
 from quorumlog_faststream.config import QuorumlogConfig
 from quorumlog_faststream.losses import check_nothing_is_lost

@@ -18,12 +18,12 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
+from quorumlog._base.runtime.backoff import delay_after
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job, postponed
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import GIVEN_BACK
-from quorumlog.runtime.backoff import delay_after
 
 MAX_RETRY_DELAY_S: Final = 300.0
 _GRACE_S: Final = 86_400.0

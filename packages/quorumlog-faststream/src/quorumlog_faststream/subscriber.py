@@ -29,12 +29,12 @@ from faststream.exceptions import IncorrectState, SetupError
 from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
+from quorumlog._base.runtime.logger import text_of
+from quorumlog._base.runtime.tasks import gather, start_task
+from quorumlog._base.scalars import argument
+from quorumlog._shared.handlers.failures import postponement
 from quorumlog.client.routing.retry import can_retry
-from quorumlog.handlers.failures import postponement
 from quorumlog.protocol.job_headers import delay_ms
-from quorumlog.runtime.logger import text_of
-from quorumlog.runtime.tasks import gather, start_task
-from quorumlog.scalars import argument
 from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.message import QuorumlogMessage

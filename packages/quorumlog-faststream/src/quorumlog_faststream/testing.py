@@ -9,8 +9,8 @@ from faststream._internal.testing.broker import TestBroker
 from faststream.exceptions import SetupError
 
 from quorumlog import AsyncClient, ConsumedRecord
+from quorumlog._base.scalars import argument
 from quorumlog.client.models import RecordMetadata
-from quorumlog.scalars import argument
 from quorumlog_faststream.broker import QuorumlogBroker
 from quorumlog_faststream.config import Hooks
 from quorumlog_faststream.handlers import DELIVERY

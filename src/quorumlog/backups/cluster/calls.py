@@ -21,6 +21,8 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
@@ -33,14 +35,12 @@ from quorumlog.errors import (
     Unavailable,
     WrongCluster,
 )
-from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.leader_search import LeaderSearch
 from quorumlog.protocol.leader_watch import Wait
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.metadata.model import PartitionInfo
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.catalog import Catalog
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_ATTEMPT_S: Final = 5.0
@@ -63,7 +63,7 @@ class ClusterCalls:
 
     Attributes:
         metadata: the newest metadata that a node has described. It omits what later feature levels
-            have added (:mod:`quorumlog.metadata.description`).
+            have added (:mod:`quorumlog.server.metadata.description`).
         time_ms: the time of the last description, by the clock of the node that gave it.
         is_encrypted: whether a node that has responded encrypts its logs.
     """

@@ -24,11 +24,11 @@ from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, decode_snapshot
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.client_state_commands import is_client_state_command
-from quorumlog.partition.compaction_state import NOT_COMPACTED
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.start_command import StartCommand
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.client_state_commands import is_client_state_command
+from quorumlog.server.partition.compaction_state import NOT_COMPACTED
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.start_command import StartCommand
 
 
 class Starts:

@@ -18,6 +18,16 @@ from functools import partial
 from random import SystemRandom
 from typing import Final
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    ThreadExecutor,
+    real_path,
+)
+from quorumlog._shared.net.buckets.folder import FolderBucket
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.restoring.node import restore_cluster
 from quorumlog.backups.cluster.restoring.plan import Plan
@@ -32,17 +42,7 @@ from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, OwnedByNode, Unavailable, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
-from quorumlog.net.buckets.folder import FolderBucket
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import (
-    PathArgument,
-    SystemClock,
-    SystemDisk,
-    ThreadExecutor,
-    real_path,
-)
 
 _ARCHIVE: Final = "archive"
 _SCHEMES: Final = ("file:", "memory:", "quorumlog://")

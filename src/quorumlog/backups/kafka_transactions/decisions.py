@@ -34,11 +34,11 @@ from quorumlog.backups.kafka_transactions.traces import (
     Trace,
     key_of,
 )
-from quorumlog.groups.stores.shared import scope_of
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd
-from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, SHARED_GROUPS
-from quorumlog.transactions.pending_offsets import TransactionKey
+from quorumlog.server.groups.stores.shared import scope_of
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.transactions.pending_offsets import TransactionKey
 
 _COMMITS: Final = -2
 """The number of the log of commits in a cut. No Raft group has it."""

@@ -11,19 +11,19 @@ A restore removes no batch from before ``oldest_ms``. So a trace needs little of
 from collections.abc import Set
 from typing import Final, NamedTuple
 
+from quorumlog._shared.tables.rows import RESTORED, Row, decode_rows
 from quorumlog.backups.cut import Place
 from quorumlog.log.format.batch import SPARSE, TRANSACTIONAL, Batch, BatchHeader, Kind
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd, is_transaction_end
-from quorumlog.partition.producer_snapshot import AppliedBatch
-from quorumlog.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.partition.transaction_state import TransactionState
-from quorumlog.partition.transaction_values import NO_END
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.transaction_keys import ENDING, IDLE, OPEN, PACKED, Ending, Entry
-from quorumlog.tables.rows import RESTORED, Row, decode_rows
-from quorumlog.transactions.packs import entries_in
-from quorumlog.transactions.pending_offsets import PendingCommit, TransactionKey, parse_key
+from quorumlog.server.partition.producer_snapshot import AppliedBatch
+from quorumlog.server.partition.start_command import StartCommand, repeats_transactions
+from quorumlog.server.partition.transaction_state import TransactionState
+from quorumlog.server.partition.transaction_values import NO_END
+from quorumlog.server.transactions.packs import entries_in
+from quorumlog.server.transactions.pending_offsets import PendingCommit, TransactionKey, parse_key
 
 NO_KEY: Final = TransactionKey(0, 0)
 

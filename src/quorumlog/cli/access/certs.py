@@ -6,9 +6,9 @@ from typing import Final
 
 import click
 
+from quorumlog._base.runtime.system import absolute_path
 from quorumlog.cli.connect import CliContext, json_option, pass_context
 from quorumlog.cli.output import print_json
-from quorumlog.runtime.system import absolute_path
 
 _THIS_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -49,7 +49,7 @@ def certs(
     ca.pem and ca.key. Each certificate is written to NAME.pem and NAME.key, replacing any older
     one. Without options, it creates `node`, for nodes on this machine, and `client`.
     """
-    from quorumlog.net.tls.authority import Authority, check_request
+    from quorumlog._shared.net.tls.authority import Authority, check_request
 
     if not nodes and not clients:
         nodes = ("node",)

@@ -16,8 +16,8 @@ from quorumlog.cli.connect import CliContext, Command, client_options, pass_cont
 from quorumlog.cli.output import print_json, print_line, print_table
 
 if TYPE_CHECKING:
-    from quorumlog.permissions.rules import Rule
-    from quorumlog.permissions.subjects import SubjectRule
+    from quorumlog._shared.permissions.rules import Rule
+    from quorumlog._shared.permissions.subjects import SubjectRule
 
 _RULE_PARAMETERS: tuple[Callable[[Any], Any], ...] = (
     click.argument("principal"),
@@ -48,7 +48,7 @@ def _rule_parameters(command: Command) -> Command:
 
 def _rules_of(effect: str, principal: str, **given: Any) -> "list[Rule]":
     """Return the rules that the arguments of a command name, each once. Raises UsageError."""
-    from quorumlog.permissions.rules import Rule
+    from quorumlog._shared.permissions.rules import Rule
 
     operations = given["operations"]
     resources = given["resources"]
@@ -161,7 +161,7 @@ def subjects(context: CliContext, pairs: tuple[tuple[str, str], ...], clear: boo
     Without rules, the principal is the common name. With rules, a certificate that matches none of
     them is refused.
     """
-    from quorumlog.permissions.subjects import SubjectRule
+    from quorumlog._shared.permissions.subjects import SubjectRule
 
     if pairs and clear:
         raise click.UsageError("use --rule or --clear, not both")

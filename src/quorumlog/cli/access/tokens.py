@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.connect import CliContext, client_options, json_option, pass_context, with_client
 from quorumlog.cli.output import local_time, print_json, print_line, print_table
-from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
+    from quorumlog._shared.permissions.tokens import Token
     from quorumlog.client.admin.permissions import Permissions
     from quorumlog.client.client import AsyncClient
-    from quorumlog.permissions.tokens import Token
 
 T = TypeVar("T")
 
@@ -104,7 +104,7 @@ def list_tokens(context: CliContext) -> None:
 
 
 def _expiry(token: "Token") -> str:
-    from quorumlog.permissions.tokens import lifetime_of
+    from quorumlog._shared.permissions.tokens import lifetime_of
 
     if token.expires_ms is None:
         return "never"
@@ -136,8 +136,8 @@ def recover(context: CliContext, gossip_keys: str) -> None:
     It allows everything on nodes with --auth-mode tokens. Use it only to create a new token for an
     operator: it is valid until the gossip key is replaced.
     """
+    from quorumlog._shared.permissions.tokens import node_token
     from quorumlog.discovery.keyring import GossipKeys
-    from quorumlog.permissions.tokens import node_token
 
     secret = node_token(GossipKeys.load(gossip_keys).keys[0])
     if context.json:

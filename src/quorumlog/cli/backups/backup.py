@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from quorumlog._base.quoting import command_line, shell_words
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.logs.commands import json_option
 from quorumlog.cli.output import plural, print_json, print_note
-from quorumlog.quoting import command_line, shell_words
 
 if TYPE_CHECKING:
     from quorumlog.backups import NodeBackup, RestoredNode
@@ -67,8 +67,8 @@ def backup(
 
     Records in object storage are not copied: the command lists them, and exits with 1.
     """
+    from quorumlog._base.runtime.system import SystemDisk, absolute_path
     from quorumlog.backups import is_node
-    from quorumlog.runtime.system import SystemDisk, absolute_path
 
     print_warnings()
     path = absolute_path("DIR", source)
@@ -82,10 +82,10 @@ def backup(
 
 def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
     """Return the advice for a backup that lacks records."""
+    from quorumlog._base.runtime.system import SystemDisk
     from quorumlog.backups.copying import identity_in, is_node
-    from quorumlog.metadata.levels import LEVEL_0_4
-    from quorumlog.node.storage import has_used_bucket
-    from quorumlog.runtime.system import SystemDisk
+    from quorumlog.server.metadata.levels import LEVEL_0_4
+    from quorumlog.server.node.storage import has_used_bucket
 
     disk = SystemDisk()
     options = [*(["--keys", keys] if keys else []), "--allow-missing"]
@@ -199,12 +199,12 @@ def restore(
     newest consistent state: start it with `quorumlog serve --data-dir DIR`. For a cluster backup,
     use `quorumlog cluster restore`.
     """
+    from quorumlog._base.runtime.system import SystemDisk, absolute_path
+    from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
     from quorumlog.backups import restore_node, restore_partition
     from quorumlog.embedded.backup import restore as restore_log
     from quorumlog.log.backup.destination import read_manifest
     from quorumlog.log.backup.kinds import BackupKind, check_restorable, restored_otherwise
-    from quorumlog.net.buckets.locations import is_cloud, resolved_location
-    from quorumlog.runtime.system import SystemDisk, absolute_path
 
     if is_cloud(sources[0]):
         raise restored_otherwise(
@@ -356,7 +356,7 @@ def print_warnings() -> None:
     """Print logged warnings on stderr, until the command ends."""
     import logging
 
-    from quorumlog.runtime.logger import ROOT
+    from quorumlog._base.runtime.logger import ROOT
 
     logger = logging.getLogger(ROOT)
     handler = logging.StreamHandler()

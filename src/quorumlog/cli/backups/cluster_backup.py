@@ -25,6 +25,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
+from quorumlog._base.ports import BucketRefused
+from quorumlog._base.quoting import command_line
 from quorumlog.cli.backups.backup import (
     INCOMPLETE,
     has_everything,
@@ -65,10 +67,9 @@ from quorumlog.errors import (
     StorageError,
     WrongCluster,
 )
-from quorumlog.ports import BucketRefused
-from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
+    from quorumlog._base.ports import Bucket
     from quorumlog.backups.cluster.restoring.plan import Plan
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.backups.cluster.stored.archive import Archive
@@ -76,7 +77,6 @@ if TYPE_CHECKING:
     from quorumlog.backups.cluster.taking.backup import Options
     from quorumlog.backups.restore import RestoredNode
     from quorumlog.log.segments.key_ring import KeyRing
-    from quorumlog.ports import Bucket
 
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _MAX_DURATION_S: Final = 3650 * 86_400
@@ -146,8 +146,8 @@ def _object_storage_option(text: str) -> "Callable[[Callable[..., Any]], Callabl
 def _buckets() -> "Iterator[Callable[[str], Bucket]]":
     """Yield a function that opens the bucket of nodes at a location. It opens each location only
     once."""
-    from quorumlog.net.buckets.locations import open_bucket
-    from quorumlog.runtime.system import SystemDisk, ThreadExecutor
+    from quorumlog._base.runtime.system import SystemDisk, ThreadExecutor
+    from quorumlog._shared.net.buckets.locations import open_bucket
 
     with closing(ThreadExecutor(_THREADS)) as executor:
         yield cache(
@@ -167,7 +167,7 @@ def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | 
 
 def _resolved_bucket(location: str | None) -> str | None:
     """Return the location of a bucket as the nodes need it, whatever their working directory is."""
-    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+    from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
 
     if not location:
         return None
@@ -179,7 +179,7 @@ def _resolved_bucket(location: str | None) -> str | None:
 
 def _as_folders(location: str) -> list[str]:
     """Return the path of ``location``, or an empty list if it is in a bucket."""
-    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+    from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
 
     return [] if is_cloud(location) else [resolved_location("LOCATION", location)]
 
@@ -187,11 +187,11 @@ def _as_folders(location: str) -> list[str]:
 def _prepare_folder(location: str, sources: Sequence[str]) -> None:
     """Create a missing folder for backups, and keep them as private as the directories in
     ``sources``. Without any, a new folder is only for its owner."""
+    from quorumlog._base.runtime.system import SystemDisk
+    from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
     from quorumlog.backups.cluster.stored.archive import PARTS
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.log.backup.privacy import keep_private
-    from quorumlog.net.buckets.locations import is_cloud, resolved_location
-    from quorumlog.runtime.system import SystemDisk
 
     location, disk = resolved_location("LOCATION", location), SystemDisk()
     if is_cloud(location):
@@ -211,9 +211,9 @@ def _prepare_folder(location: str, sources: Sequence[str]) -> None:
 @contextmanager
 def _opened(location: str, timeout_s: float) -> "Iterator[Archive]":
     """Open the archive at ``location``."""
+    from quorumlog._base.runtime.system import SystemDisk, ThreadExecutor
+    from quorumlog._shared.net.buckets.locations import is_cloud, open_bucket, resolved_location
     from quorumlog.backups.cluster.stored.archive import Archive
-    from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
-    from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
     location, disk = resolved_location("LOCATION", location), SystemDisk()
     if not is_cloud(location) and not os.path.isdir(location):
@@ -400,9 +400,9 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
     that are missing or have the wrong size; --verify also finds changed content, which the next
     backup replaces. SIZE includes data shared with other backups.
     """
+    from quorumlog._base.runtime.system import SystemDisk
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.kinds import check_verifiable
-    from quorumlog.runtime.system import SystemDisk
 
     for folder in _as_folders(location):
         check_verifiable(SystemDisk(), folder, expects_cluster=True)
@@ -551,13 +551,13 @@ def cluster_restore(
     serve --data-dir DIR`, plus the last key file and the bucket, if any. Exits with 1 if the result
     is inconsistent or records may be missing.
     """
+    from quorumlog._base.runtime.system import SystemDisk, real_path
     from quorumlog.backups.cluster.restoring.node import restore_cluster
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.destination import Destination
     from quorumlog.log.backup.kinds import BackupKind, check_restorable
-    from quorumlog.runtime.system import SystemDisk, real_path
 
     given_plan = _parse_plan(planned, has_other_options=bool(nodes or time_ms or backup_id))
     if given_plan is not None:
@@ -637,8 +637,8 @@ def _parse_plan(text: str | None, *, has_other_options: bool) -> "Plan | None":
 
 def _new_plan(point: "Point", time_ms: int | None, nodes: str | None) -> "Plan":
     """Return the plan for the first node of a new cluster, from ``--at`` and ``--nodes``."""
+    from quorumlog._base.runtime.system import SystemClock
     from quorumlog.backups.cluster.restoring.plan import Plan
-    from quorumlog.runtime.system import SystemClock
 
     now_ms = SystemClock().wall_ms()
     return Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), random.SystemRandom())
@@ -789,12 +789,12 @@ def topic_restore(
     id. Its name must be unused, and it appears once it is complete. Exits with 1 if records may be
     missing.
     """
+    from quorumlog._base.runtime.system import SystemDisk
     from quorumlog.backups.cluster.calls import ClusterCalls
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.backups.cluster.restoring.topic import restore_topic
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.kinds import BackupKind, check_restorable
-    from quorumlog.runtime.system import SystemDisk
 
     for folder in _as_folders(location):
         check_restorable(SystemDisk(), folder, f"{folder}-restored", BackupKind.CLUSTER)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from quorumlog._base.quoting import escaped
+from quorumlog._base.runtime.system import require_posix
 from quorumlog.cli.backups.backup import dependence_on, has_everything, print_warnings
 from quorumlog.cli.connect import CliContext, json_option, pass_context
 from quorumlog.cli.output import local_time, plural, print_json
-from quorumlog.quoting import escaped
-from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:
     from quorumlog.backups.recovery import Outcome, Plan
@@ -63,7 +63,7 @@ def recover(
     """
     require_posix("a node")
     from quorumlog.backups.recovery import recover_node, unused_path
-    from quorumlog.node.config import load_config
+    from quorumlog.server.node.config import load_config
 
     def confirm(plan: "Plan") -> bool:
         """Show the plan, and return whether to carry it out. A "no" at the terminal raises Abort,

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._base.quoting import command_line
 from quorumlog.cli.cluster.recover_partitions import readers_in
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import print_json, print_line, print_note
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

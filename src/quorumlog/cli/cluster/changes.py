@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._base.quoting import command_line, escaped
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_line, print_note
 from quorumlog.client.admin.member_views import workers_of
@@ -27,7 +28,6 @@ from quorumlog.errors import (
     QuorumlogError,
     UnsafeChange,
 )
-from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.admin.models import ClusterInfo

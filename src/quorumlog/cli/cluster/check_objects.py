@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from quorumlog._base.quoting import command_line
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, plural, print_json, print_line
 from quorumlog.protocol.names import ARCHIVED
-from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.client.reports.object_check import LostObject, ObjectReport, PartitionReport

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._base.quoting import command_line, escaped
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import local_time, plural, print_json
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
-from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.quorumlog_pb2 import PartitionRecovery, RecoverPartitionsResponse

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.connect import (
     CliContext,
     Seconds,
@@ -17,7 +18,6 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.output import local_time, print_bytes, print_json, print_table
 from quorumlog.client.reports.documents import change_document, entry_document
 from quorumlog.errors import InvalidArgument, NotFound
-from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Final
 import click
 from click.core import ParameterSource
 
+from quorumlog._base.quoting import escaped
+from quorumlog._base.runtime.system import require_posix
 from quorumlog.cli.connect import (
     CliContext,
     Command,
@@ -22,8 +24,6 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.output import print_error, print_json, print_table
 from quorumlog.errors import LockBusy, LockLost, NotFound, OutcomeUnknown, Unavailable
 from quorumlog.protocol.names import LOCKS_TABLE
-from quorumlog.quoting import escaped
-from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -5,10 +5,10 @@ import signal
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.coordination.job import SUSPENDING_SIGNALS, Job
 from quorumlog.cli.output import print_error
-from quorumlog.runtime.tasks import as_future
 
 if TYPE_CHECKING:
     from quorumlog.coordination import AsyncHeldLock

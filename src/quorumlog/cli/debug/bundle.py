@@ -32,6 +32,10 @@ from typing import IO, Any, Final
 import click
 import h11
 
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._shared.net.addresses import is_loopback, parse_address
+from quorumlog._shared.net.tls.certificates import Certificates
+from quorumlog._shared.permissions.tokens import VARIABLE, bearer, chosen_token
 from quorumlog.cli.connect import CliContext, chosen_access, destination, new_client
 from quorumlog.cli.debug.redaction import REDACTED, Redaction
 from quorumlog.client.admin.models import NodeInfo
@@ -41,13 +45,9 @@ from quorumlog.client.groups.shared import list_shared
 from quorumlog.client.reports.documents import group_document
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
-from quorumlog.net.addresses import is_loopback, parse_address
-from quorumlog.net.tls.certificates import Certificates
-from quorumlog.node.config import PREFIX, load_config
-from quorumlog.permissions.tokens import VARIABLE, bearer, chosen_token
 from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.node.config import PREFIX, load_config
 
 MAX_TEXT_BYTES: Final = 16 * 1024 * 1024
 """Of one log, and of the metrics of one node."""

@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 
 import click
 
+from quorumlog._base.quoting import escaped
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.cli.connect import CliContext, Seconds, pass_context, run_async, server_options
 from quorumlog.cli.output import byte_size, plural, print_json
 from quorumlog.errors import ConfigError
-from quorumlog.net.addresses import parse_address
-from quorumlog.quoting import escaped
 
 
 @click.group()

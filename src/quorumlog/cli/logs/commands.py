@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._base.runtime.system import expand_home
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.output import plural, print_json, print_note, print_table
-from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
     from quorumlog.log.backup.left_out import LeftOut
@@ -71,10 +71,10 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
     checked for missing files. A log in use is checked up to its last sync. Records in object
     storage are listed, not checked. Exits with 1 if anything is corrupt or missing.
     """
+    from quorumlog._base.runtime.system import SystemClock, SystemDisk
     from quorumlog.backups.one_replica import uploaded_records
     from quorumlog.backups.verifying import verify_directory
     from quorumlog.log.backup.kinds import check_verifiable
-    from quorumlog.runtime.system import SystemClock, SystemDisk
 
     check_verifiable(SystemDisk(), directory, expects_cluster=False)
     ring = ring_of(keys)
@@ -130,10 +130,10 @@ def dump(
 
     It continues past corrupt data.
     """
+    from quorumlog._base.runtime.system import SystemDisk
     from quorumlog.backups.one_replica import listed_records
     from quorumlog.cli.logs.dump_lines import print_dump
     from quorumlog.log.inspection.dump import dump as dump_log
-    from quorumlog.runtime.system import SystemDisk
 
     ring = ring_of(keys)
     read_items = partial(dump_log, SystemDisk(), directory, start_offset, ring, with_journal=True)
@@ -167,13 +167,13 @@ def repair(
     a gap. Removed or overwritten data is kept in DIR/removed-TIME. Exits with 0 if no corruption is
     left.
     """
+    from quorumlog._base.runtime.system import SystemClock, SystemDisk
     from quorumlog.backups.one_replica import unlisted_records
     from quorumlog.cli.logs.repair_lines import document_of, notes_on_transactions, print_repair
     from quorumlog.errors import StorageError
     from quorumlog.log.inspection.repair import RepairReport
     from quorumlog.log.repair_command import LAST_RESORT, repair_command
-    from quorumlog.node.repair.directory import DirectoryRepair
-    from quorumlog.runtime.system import SystemClock, SystemDisk
+    from quorumlog.server.node.repair.directory import DirectoryRepair
 
     disk = SystemDisk()
     ring = ring_of(keys)

@@ -4,8 +4,8 @@ from typing import Any
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.transaction_end import TransactionEnd, is_transaction_end
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.partition.transaction_state import TransactionState
+from quorumlog.server.partition.start_command import StartCommand
+from quorumlog.server.partition.transaction_state import TransactionState
 from quorumlog.types import Buffer
 
 

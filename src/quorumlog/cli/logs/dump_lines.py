@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any
 
+from quorumlog._base.quoting import escaped
 from quorumlog.cli.output import print_json
 from quorumlog.client.reports.documents import text_or_base64
 from quorumlog.errors import QuorumlogError
@@ -12,7 +13,6 @@ from quorumlog.log.format.batch import ENCRYPTED, SPARSE, TRANSACTIONAL, Kind
 from quorumlog.log.format.compression import name_of
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.inspection.dump import DumpedBatch
-from quorumlog.quoting import escaped
 from quorumlog.types import Record, given_time_ms
 
 _COLUMNS = "{:>10}  {:>12}  {:>8}  {:>5}  {:<8} {:>13}  {:<14}  {:<5} {:>9}  {:<20} {}"
@@ -67,7 +67,7 @@ class _Outcomes:
     """The outcomes of transactions, by all batches and by those that are known to be committed."""
 
     def __init__(self, items: Iterator[DumpedBatch | Finding]) -> None:
-        from quorumlog.partition.transaction_outcomes import TransactionOutcomes
+        from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 
         self.stored = TransactionOutcomes()
         self.confirmed = TransactionOutcomes()

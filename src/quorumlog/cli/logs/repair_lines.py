@@ -3,6 +3,7 @@
 import sys
 from typing import Any
 
+from quorumlog._base.ports import Disk
 from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import TRANSACTIONAL
 from quorumlog.log.inspection.dump import DumpedBatch, dump
@@ -16,7 +17,6 @@ from quorumlog.log.inspection.repair_actions import (
     Rewrite,
     describe_loss,
 )
-from quorumlog.ports import Disk
 
 
 def print_repair(report: RepairReport, *, is_done: bool, may_abort: bool) -> None:

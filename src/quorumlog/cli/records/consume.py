@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._base.quoting import command_line, escaped
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,
@@ -38,6 +39,9 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
+from quorumlog.cli.files.export.csv import CsvFieldsOutput, CsvOutput
+from quorumlog.cli.files.export.output import LineOutput, Output
+from quorumlog.cli.files.rows import Notify
 from quorumlog.cli.output import escaped_json, print_bytes, print_error, print_note
 from quorumlog.cli.positions import (
     Position,
@@ -49,10 +53,6 @@ from quorumlog.cli.positions import (
 )
 from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
-from quorumlog.files.export.csv import CsvFieldsOutput, CsvOutput
-from quorumlog.files.export.output import LineOutput, Output
-from quorumlog.files.rows import Notify
-from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
@@ -304,7 +304,7 @@ def _parse_types(settings: tuple[str, ...]) -> dict[str, Any]:
     if not settings:
         return {}
     _require_parquet()
-    from quorumlog.files.export.type_names import parse_setting
+    from quorumlog.cli.files.export.type_names import parse_setting
 
     try:
         return dict(map(parse_setting, settings))
@@ -313,7 +313,7 @@ def _parse_types(settings: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _require_parquet() -> None:
-    from quorumlog.files.formats import require_parquet  # which imports all readers of files
+    from quorumlog.cli.files.formats import require_parquet  # which imports all readers of files
 
     require_parquet()
 
@@ -357,7 +357,7 @@ def _open_output(format: _Format, cleanup: ExitStack) -> Output:
         spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # closed by cleanup
         return CsvFieldsOutput(spool, format.escapes, format.notify)
     _require_parquet()
-    from quorumlog.files.export.parquet import ParquetFieldsOutput, ParquetOutput
+    from quorumlog.cli.files.export.parquet import ParquetFieldsOutput, ParquetOutput
 
     if not format.has_fields:
         return ParquetOutput(print_bytes)

@@ -15,13 +15,13 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog.cli.files.importing import sample
+from quorumlog.cli.files.importing.parts import InputFile
+from quorumlog.cli.files.importing.rejects import bytes_of
+from quorumlog.cli.files.importing.spool import Spool
+from quorumlog.cli.files.rows import BadRow, Block, Excerpt, too_large
 from quorumlog.cli.records.read_ahead import ReadAhead
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange, RecordTooLarge
-from quorumlog.files.importing import sample
-from quorumlog.files.importing.parts import InputFile
-from quorumlog.files.importing.rejects import bytes_of
-from quorumlog.files.importing.spool import Spool
-from quorumlog.files.rows import BadRow, Block, Excerpt, too_large
 from quorumlog.log.format.messages import parse_body
 from quorumlog.log.format.records import encode_record, record_data
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES

@@ -89,7 +89,7 @@ def _key_separator(text: str) -> str:
 
 
 def _time_format(text: str) -> str:
-    from quorumlog.files.times import NANOSECONDS, ORDERS
+    from quorumlog.cli.files.times import NANOSECONDS, ORDERS
 
     if "%" not in text and text not in (*ORDERS, *NANOSECONDS):
         raise click.BadParameter(f"{text!r} is not dmy, mdy, s, ms, us, ns, or a pattern with %")

@@ -23,10 +23,10 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorumlog.cli.files.importing.sample import Sample
 from quorumlog.client.producing.deduplication import TableOfIds, table_of_ids
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
-from quorumlog.files.importing.sample import Sample
 from quorumlog.protocol.topic_id import first_group_of
 
 if TYPE_CHECKING:

@@ -26,12 +26,12 @@ from collections.abc import Container, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from quorumlog.cli.files.importing.sample import overlap
+from quorumlog.cli.files.rows import Notify
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.file_check import CheckedFile, digests_of
 from quorumlog.cli.records.import_history import Details, History, Import
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.importing.sample import overlap
-from quorumlog.files.rows import Notify
 
 _NAME_CHARACTERS: Final = 80
 """Of the name of a file in its details, which must fit into a transaction beside any record."""

@@ -23,6 +23,12 @@ from contextlib import ExitStack
 from functools import partial
 from typing import IO, TYPE_CHECKING
 
+from quorumlog.cli.files.formats import format_of, is_parquet, read
+from quorumlog.cli.files.importing.growth import LastLine
+from quorumlog.cli.files.importing.parts import InputFile, opened
+from quorumlog.cli.files.rows import ReadOptions
+from quorumlog.cli.files.source import Source
+from quorumlog.cli.files.text import encoding_of
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.dry_run import print_dry_run
 from quorumlog.cli.records.file_check import Check, CheckedFile, Target, refusal
@@ -35,12 +41,6 @@ from quorumlog.cli.records.reinterpretation import reinterpret
 from quorumlog.cli.records.sending import send
 from quorumlog.cli.records.set_aside import set_aside
 from quorumlog.errors import ComparisonFailed, InvalidArgument, UnknownTopic
-from quorumlog.files.formats import format_of, is_parquet, read
-from quorumlog.files.importing.growth import LastLine
-from quorumlog.files.importing.parts import InputFile, opened
-from quorumlog.files.rows import ReadOptions
-from quorumlog.files.source import Source
-from quorumlog.files.text import encoding_of
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -24,17 +24,17 @@ from quorumlog.cli.connect import (
     record_options,
     with_client,
 )
+from quorumlog.cli.files.rows import ReadOptions
 from quorumlog.cli.output import plural, print_error, print_json, print_note
 from quorumlog.cli.records.file_options import check_options_apply, file_options
 from quorumlog.cli.records.produce_request import Request
 from quorumlog.cli.records.progress import ImportTally, Progress, Tally
 from quorumlog.errors import PartitionOutOfRange, PermissionDenied, QuorumlogError
-from quorumlog.files.rows import ReadOptions
 
 if TYPE_CHECKING:
+    from quorumlog.cli.files.importing.parts import InputFile
+    from quorumlog.cli.files.source import Source
     from quorumlog.client.client import AsyncClient
-    from quorumlog.files.importing.parts import InputFile
-    from quorumlog.files.source import Source
 
 
 @click.command()
@@ -122,7 +122,7 @@ class _Command:
 
     def run(self, paths: tuple[str, ...], cleanup: ExitStack) -> None:
         # Imported here, because every other command would start more slowly.
-        from quorumlog.files.importing.parts import STDIN, input_files, opened
+        from quorumlog.cli.files.importing.parts import STDIN, input_files, opened
 
         files = input_files(paths or [STDIN])
         first = opened(files[0], cleanup)
@@ -140,7 +140,7 @@ class _Command:
 
     def _choose_format(self, files: "list[InputFile]", first: "Source") -> None:
         """The first file decides the format."""
-        from quorumlog.files.formats import format_of
+        from quorumlog.cli.files.formats import format_of
 
         request = self._request
         if any(file.directory is not None for file in files):
@@ -157,8 +157,8 @@ class _Command:
 
     def _stream(self, source: "Source") -> None:
         """Append the records while they are read, without a check in advance or stored progress."""
+        from quorumlog.cli.files.formats import read
         from quorumlog.cli.records.sending import send
-        from quorumlog.files.formats import read
 
         request = self._request
         tally = self._tally = self._new_tally()

@@ -13,8 +13,8 @@ from functools import cache, partial
 import click
 
 from quorumlog.cli.connect import CliContext
+from quorumlog.cli.files.rows import Notify, ReadOptions
 from quorumlog.cli.output import print_note
-from quorumlog.files.rows import Notify, ReadOptions
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,8 @@ from quorumlog.client.reports.documents import last_offsets_document
 from quorumlog.errors import QuorumlogError
 
 if TYPE_CHECKING:
+    from quorumlog.cli.files.source import Source
     from quorumlog.client.models import RunMetadata
-    from quorumlog.files.source import Source
 
 PROGRESS_INTERVAL_S = 0.2
 

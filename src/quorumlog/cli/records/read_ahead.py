@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from quorumlog.files.rows import Block
+from quorumlog.cli.files.rows import Block
 
 READ_AHEAD: Final = 4
 """Maximum number of blocks that wait. The thread then stops reading until one is used."""

@@ -16,12 +16,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
+from quorumlog.cli.files.csv.history import EarlierReading, earlier_readings
+from quorumlog.cli.files.lines import read_lines
+from quorumlog.cli.files.rows import Block, ReadOptions
+from quorumlog.cli.files.source import Source
 from quorumlog.cli.records.file_check import CheckedFile, digests_of, hashed
 from quorumlog.cli.records.import_history import Progress
-from quorumlog.files.csv.history import EarlierReading, earlier_readings
-from quorumlog.files.lines import read_lines
-from quorumlog.files.rows import Block, ReadOptions
-from quorumlog.files.source import Source
 from quorumlog.log.format.records import encode_record, record_data
 
 

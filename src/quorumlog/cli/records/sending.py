@@ -12,12 +12,12 @@ from contextlib import closing
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from quorumlog.cli.files.rows import Block, too_large
 from quorumlog.cli.records.produce_request import Request
 from quorumlog.cli.records.progress import Tally
 from quorumlog.cli.records.read_ahead import ReadAhead
 from quorumlog.client.defaults import DEFAULT_BATCH_BYTES, DEFAULT_BUFFER_BYTES
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange, RecordTooLarge
-from quorumlog.files.rows import Block, too_large
 from quorumlog.log.format.records import encode_record, record_data
 
 if TYPE_CHECKING:

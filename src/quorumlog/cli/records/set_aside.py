@@ -12,14 +12,14 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
+from quorumlog._base.quoting import command_line
+from quorumlog.cli.files.importing.rejects import RejectsFile
+from quorumlog.cli.files.rows import BadRow, Excerpt, Notify
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.file_options import given_arguments
 from quorumlog.cli.records.import_plan import Step
 from quorumlog.cli.records.produce_request import Request
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.importing.rejects import RejectsFile
-from quorumlog.files.rows import BadRow, Excerpt, Notify
-from quorumlog.quoting import command_line
 
 SHOWN_REASONS: Final = 10
 

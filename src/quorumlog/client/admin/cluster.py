@@ -11,7 +11,10 @@ from dataclasses import asdict
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -30,9 +33,6 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime import checks
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import gather
 
 T = TypeVar("T")
 

@@ -12,18 +12,24 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._shared.permissions.answers import Decision, Identity, PermissionsInfo
+from quorumlog._shared.permissions.rules import Rule, check_question
+from quorumlog._shared.permissions.subjects import SubjectRule
+from quorumlog._shared.permissions.tokens import (
+    DEFAULT_TTL_S,
+    MAX_TTL_S,
+    Token,
+    digest_of,
+    new_secret,
+)
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import PERMISSIONS_SERVICE
 from quorumlog.errors import InvalidArgument, NotFound
-from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
-from quorumlog.permissions.rules import Rule, check_question
-from quorumlog.permissions.subjects import SubjectRule
-from quorumlog.permissions.tokens import DEFAULT_TTL_S, MAX_TTL_S, Token, digest_of, new_secret
 from quorumlog.protocol._pb import permissions_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

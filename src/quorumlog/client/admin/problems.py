@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from quorumlog._base.quoting import command_line
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
-from quorumlog.quoting import command_line
 
 MAX_CLOSED: Final = 5
 """This number of closed replicas get a problem each. The others are only counted."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
@@ -23,8 +25,6 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import SNAPSHOTS
 from quorumlog.protocol.topic_config import SCAVENGE
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime import checks
-from quorumlog.runtime.tasks import for_each
 
 if TYPE_CHECKING:
     from quorumlog.client.parts import ClientParts

@@ -16,7 +16,11 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 from weakref import WeakSet
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.affinity import at_fork, check_running
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.runtime.system import PathArgument, absolute_path
 from quorumlog.client.admin.cluster import Config
 from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.client import AsyncClient
@@ -42,10 +46,6 @@ from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.format.compression import DEFAULT_LEVEL
-from quorumlog.runtime.affinity import at_fork, check_running
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.system import PathArgument, absolute_path
 from quorumlog.types import (
     Appended,
     CheckpointMove,
@@ -107,7 +107,7 @@ class Client(Coordinator):
                 borrow=connector.node_thread,
             )
         else:
-            from quorumlog.net.loop_pool import GRPC_LOOPS
+            from quorumlog._shared.net.loop_pool import GRPC_LOOPS
 
             self._make_background = partial(BackgroundLoop, pool=GRPC_LOOPS)
         self._background = self._make_background(self._client._close_dropped)

@@ -14,7 +14,15 @@ from itertools import chain
 from types import TracebackType
 from typing import Any, Generic, Self, overload
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.checks import number_of_seconds
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
@@ -29,14 +37,6 @@ from quorumlog.client.consuming.rotation import FillFactor
 from quorumlog.client.consuming.standalone import StandaloneSource
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, WrongContext
-from quorumlog.handlers.defaults import (
-    DEFAULT_BATCH_WAIT_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
-    DEFAULT_RETRY_DELAY_S,
-)
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.checks import number_of_seconds
 from quorumlog.types import Start, V
 
 
@@ -224,9 +224,9 @@ class SyncRecordSource(Generic[V]):
             follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
+        from quorumlog._shared.handlers.drivers import work_in_threads
+        from quorumlog._shared.handlers.options import RecordOptions
         from quorumlog.client.consuming.work import check_follow
-        from quorumlog.handlers.drivers import work_in_threads
-        from quorumlog.handlers.options import RecordOptions
 
         check_follow(follow, is_following=not self._source._is_bounded)
         options = RecordOptions(

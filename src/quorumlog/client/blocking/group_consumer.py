@@ -15,7 +15,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog.client.blocking.consumer import SyncRecordSource, _seconds
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.handling import Ending
@@ -31,8 +33,6 @@ from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
-from quorumlog.runtime import callables, checks
-from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import V
 
 

@@ -16,6 +16,9 @@ from datetime import datetime
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.scalars import warn_of_seconds
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.output_barrier import DeliveryFuture, as_delivery, current_feed
@@ -23,9 +26,6 @@ from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
 from quorumlog.errors import Closed, OutcomeUnknown, WrongContext
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog.runtime.checks import many_records
-from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import RecordLike, V, subclassable
 
 T = TypeVar("T")

@@ -12,16 +12,16 @@ from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import Any, Final, Generic, Self
 
+from quorumlog._base.runtime import callables
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.options import WorkOptions, check_for_threads
+from quorumlog._shared.handlers.threads import HandlerThreads
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import Delivery, postponed, rejected, released
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import Closed, QuorumlogError
-from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
-from quorumlog.handlers.options import WorkOptions, check_for_threads
-from quorumlog.handlers.threads import HandlerThreads
-from quorumlog.runtime import callables
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import V
 
 _STOP_CHECK_S: Final = 0.05

@@ -14,6 +14,9 @@ from threading import get_ident
 from typing import Any, Final, Generic
 from weakref import proxy
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.scalars import as_bytes, warn_of_seconds
+from quorumlog._shared.handlers.outputs import current_outputs
 from quorumlog.client.producing.callbacks import (
     CallbackOutput,
     OnDelivery,
@@ -22,9 +25,6 @@ from quorumlog.client.producing.callbacks import (
 )
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
-from quorumlog.handlers.outputs import current_outputs
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.scalars import as_bytes, warn_of_seconds
 from quorumlog.types import V
 
 MAX_WAITING_RECORDS: Final = 2048

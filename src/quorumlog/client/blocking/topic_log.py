@@ -8,12 +8,12 @@ An ``EventStore`` needs a log, readers and a store for snapshots whose calls blo
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Self
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     ExpectedVersions,
     Offset,
@@ -94,7 +94,7 @@ class ConnectedTopicLog(TopicLog):
 
     def __init__(self, client: AsyncClient, topic: str) -> None:
         self._client = client
-        from quorumlog.net.loop_pool import GRPC_LOOPS  # not at the top: only gRPC needs it
+        from quorumlog._shared.net.loop_pool import GRPC_LOOPS  # not at the top: only gRPC needs it
 
         background = BackgroundLoop(client.close, pool=GRPC_LOOPS)
         super().__init__(AsyncTopicLog(self._client, topic), background)

@@ -6,19 +6,19 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.cursor import Stoppable
 from quorumlog.client.events.topic_reader import TopicReader
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.selectors import AnySelector
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.cursor import Stoppable
 from quorumlog.types import (
     VersionedRecord,
 )
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import ClientState
+    from quorumlog._shared.handlers.source import ClientState
 
 
 class SyncTopicReader:

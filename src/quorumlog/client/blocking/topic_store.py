@@ -7,7 +7,7 @@ mark are generated from ``AsyncTopicEventStore`` (``client/events/topic_store.py
 from collections.abc import Callable
 from functools import partial
 
-from quorumlog import lazy
+from quorumlog._base import lazy
 from quorumlog.client.blocking.topic_log import TopicLog
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from quorumlog.runtime import checks
-from quorumlog.scalars import argument
+from quorumlog._base.runtime import checks
+from quorumlog._base.scalars import argument
 
 
 def by_name(positional: Sequence[Any], **named: Any) -> dict[str, Any]:

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import Any, cast
 
+from quorumlog._shared.handlers.window import Chunk
 from quorumlog.client.consuming.consumed import decoded_or_error, versions_for
 from quorumlog.client.consuming.record_pages import PagePart
 from quorumlog.client.models import ConsumedRecord, as_redriven
 from quorumlog.codec import Codec
 from quorumlog.errors import UndecodableValue
-from quorumlog.handlers.window import Chunk
 
 
 class RecordChunk(Chunk):

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.record_forms import RecordForm
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
-from quorumlog.runtime import checks
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import (
     V,
     VersionedRecord,
@@ -233,7 +233,7 @@ def decoded_or_error(
 
 
 def _is_postponed(error: Exception) -> bool:
-    from quorumlog.handlers.failures import RetryLater
+    from quorumlog._shared.handlers.failures import RetryLater
 
     return isinstance(error, RetryLater)
 

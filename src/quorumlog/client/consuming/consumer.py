@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final, Generic
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
@@ -41,7 +42,6 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
-from quorumlog.runtime.tasks import gather
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 

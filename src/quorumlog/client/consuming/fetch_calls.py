@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import count_of, names_offset, start_message
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.metrics import Recorder
@@ -19,7 +20,6 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ the GIL meanwhile, so the program waits. ``api/reading/fetch_message.py`` saves 
 from contextlib import suppress
 from typing import Any, Final, cast
 
+from quorumlog._base.runtime.varints import read_varint
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.varints import read_varint
 from quorumlog.types import MAX_PACKED_BYTES
 
 _BATCHES_TAG: Final = b"\x0a"

@@ -23,9 +23,9 @@ from operator import attrgetter, length_hint
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from quorumlog._base.program_warnings import warn_of_deprecation
+from quorumlog._base.signal_handlers import has_interrupted
 from quorumlog.client.output_barrier import current_feed
-from quorumlog.program_warnings import warn_of_deprecation
-from quorumlog.signal_handlers import has_interrupted
 
 T = TypeVar("T")
 

@@ -11,6 +11,7 @@ The base class ``RecordSource`` has the iteration. The single consumers share it
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
+from quorumlog._base.runtime.affinity import Affinity
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import Finished, offsets_after
 from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
@@ -24,7 +25,6 @@ from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.errors import Closed, InvalidArgument, PermissionDenied, QuorumlogError, UnknownTopic
 from quorumlog.protocol.topic_id import is_newer
-from quorumlog.runtime.affinity import Affinity
 from quorumlog.types import Start, V
 
 

@@ -11,6 +11,7 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.tasks import Tasks, Wakeup
 from quorumlog.client.consuming.budget import Budget
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.follower_reads import FollowerReads
@@ -27,7 +28,6 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.log.key_index.search import Searcher
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.tasks import Tasks, Wakeup
 
 LINGER_S: Final = 10.0
 """What runs for a reader ends if that has not come back for this time: it may have been dropped."""

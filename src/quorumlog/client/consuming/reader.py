@@ -22,6 +22,11 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.cursor import Position
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
+from quorumlog._base.runtime.tasks import Tasks, unexpected
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
 from quorumlog.client.consuming.fetch_calls import fetch_request, losses_in
@@ -55,18 +60,13 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.cursor import Position
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.tasks import Tasks, unexpected
 from quorumlog.tracing import hooks
 from quorumlog.types import LOSS_STEP, MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V, count_without_losses
 
 if TYPE_CHECKING:
+    from quorumlog._shared.handlers.source import ClientState
     from quorumlog.client.consuming.follower_reads import FollowerReads
     from quorumlog.client.producing.producer import Producer
-    from quorumlog.handlers.source import ClientState
     from quorumlog.log.key_index.search import Searcher
 
 _log = get_logger(__name__)
@@ -105,7 +105,7 @@ class ReaderServices:
     dead_letter_producer: "Callable[[str], Awaitable[Producer[bytes]]]"
 
     def for_handlers(self) -> "ClientState":
-        from quorumlog.handlers.source import ClientState
+        from quorumlog._shared.handlers.source import ClientState
 
         return ClientState(self.outputs.strays, self.nodes.outages.any_within, self.nodes.metrics)
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Generic, TypeVar
 
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.rotation import Rotation
 from quorumlog.client.consuming.wakeup import Wakeup
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import V
 
 K = TypeVar("K")

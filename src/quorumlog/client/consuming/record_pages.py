@@ -8,6 +8,7 @@ from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     SharedRecords,
@@ -22,7 +23,6 @@ from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log.format.page import Page
 from quorumlog.log.format.record_columns import RecordColumns, lone_record
 from quorumlog.log.format.record_forms import RecordForm
-from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.types import V
 
 _COUNT: Final = attrgetter("count")

@@ -12,7 +12,17 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, overload
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.consuming.call_forms import by_name
 from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -23,20 +33,10 @@ from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import AssignmentLost, InvalidArgument, TimedOut, WrongContext
-from quorumlog.handlers.defaults import (
-    DEFAULT_BATCH_WAIT_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
-    DEFAULT_RETRY_DELAY_S,
-)
-from quorumlog.runtime import checks
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.pacer import Pacer
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import Source
+    from quorumlog._shared.handlers.source import Source
 
 _TAKE_BYTES: Final = 2 * 1024 * 1024
 """An Arrow stream takes up to this much for one change of threads."""
@@ -172,9 +172,9 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
+        from quorumlog._shared.handlers.drivers import work_in_tasks
+        from quorumlog._shared.handlers.options import RecordOptions
         from quorumlog.client.consuming.work import check_follow
-        from quorumlog.handlers.drivers import work_in_tasks
-        from quorumlog.handlers.options import RecordOptions
 
         check_follow(follow, is_following=not self._is_bounded)
         options = RecordOptions(
@@ -506,7 +506,7 @@ class ArrowStream:
     """
 
     def __init__(self, source: RecordSource[Any], json: bool, schema: Any) -> None:
-        from quorumlog.arrow.frames import Frames
+        from quorumlog._shared.arrow.frames import Frames
 
         source._check_may_stream()
         places = ("partition",) if source.topic else ("topic", "partition")

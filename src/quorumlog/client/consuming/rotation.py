@@ -11,10 +11,10 @@ from math import inf
 from time import monotonic
 from typing import Final, Generic
 
+from quorumlog._base.runtime.cursor import NO_ITEMS
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
-from quorumlog.runtime.cursor import NO_ITEMS
 from quorumlog.types import V
 
 FILL_RECORDS: Final = 1000

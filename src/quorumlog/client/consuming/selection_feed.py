@@ -20,6 +20,8 @@ from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.tasks import Tasks, Wakeup, start_task
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.follower_reads import FollowerReads
 from quorumlog.client.consuming.pull_reader import LINGER_S, EventTopic, PullReader
@@ -35,8 +37,6 @@ from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorInd
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import Tasks, Wakeup, start_task
 from quorumlog.types import VersionedRecord
 
 MAX_UNREAD_BYTES: Final = 256 * 1024

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Coroutine
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.runtime.tasks import Tasks, after_failure
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.record_pages import PagePart, RecordPage
@@ -16,12 +18,10 @@ from quorumlog.client.consuming.record_source import RecordSource, in_time
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
-from quorumlog.program_warnings import warn_of_loss
-from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import V
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import Source
+    from quorumlog._shared.handlers.source import Source
 
 
 class StandaloneSource(RecordSource[V]):

@@ -3,8 +3,8 @@
 from datetime import tzinfo
 from typing import Final
 
+from quorumlog._base.scalars import parse_iso
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import parse_iso
 from quorumlog.types import Start
 
 _MAX_OFFSET_DIGITS: Final = 19

@@ -19,12 +19,12 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.tasks import Tasks, Wakeup
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_SUBSCRIPTIONS
 
 MAX_UNREAD_BYTES: Final = 256 * 1024

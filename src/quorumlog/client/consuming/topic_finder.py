@@ -14,6 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import start_message
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -31,8 +33,6 @@ from quorumlog.errors import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import DEAD_LETTERS, SNAPSHOTS, check_topic_name
 from quorumlog.protocol.topic_id import is_newer, text_of
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 

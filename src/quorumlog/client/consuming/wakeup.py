@@ -10,7 +10,7 @@ from quorumlog.client.consuming.stream_progress import StreamProgress
 from quorumlog.errors import WrongContext
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import Source
+    from quorumlog._shared.handlers.source import Source
 
 
 class Wakeup:
@@ -36,7 +36,7 @@ class Wakeup:
         self._waiting: asyncio.Future[bool] | None = None
 
     def begin_work(self, work: "Source") -> None:
-        from quorumlog.handlers.source import ALREADY_WORKING
+        from quorumlog._shared.handlers.source import ALREADY_WORKING
 
         if self.work is not None:
             raise WrongContext(ALREADY_WORKING)

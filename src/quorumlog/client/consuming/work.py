@@ -5,6 +5,9 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from operator import attrgetter, itemgetter, methodcaller
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
+from quorumlog._base.runtime import checks
+from quorumlog._shared.handlers.failures import postponement, reason_of, span_of
+from quorumlog._shared.handlers.source import CallBack, Read, ReadSize, Runner, Source
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
@@ -17,11 +20,8 @@ from quorumlog.errors import (
     UndecodableValue,
     UnknownTopic,
 )
-from quorumlog.handlers.failures import postponement, reason_of, span_of
-from quorumlog.handlers.source import CallBack, Read, ReadSize, Runner, Source
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
-from quorumlog.runtime import checks
 from quorumlog.types import given_time_ms
 
 if TYPE_CHECKING:

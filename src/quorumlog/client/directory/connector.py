@@ -27,6 +27,11 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.program_end import is_program_ending
+from quorumlog._base.runtime.system import SystemDisk, lock_file
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net import local_calls as calls
 from quorumlog.client.direct_calls import DirectSocket
 from quorumlog.client.directory import node_process
 from quorumlog.client.directory.early_start import dismiss_early_process, use_early_process
@@ -35,14 +40,9 @@ from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.client.transport import BackUp
 from quorumlog.errors import ProtocolError, QuorumlogError, Unavailable, UnusableDirectory
-from quorumlog.net import local_calls as calls
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
 from quorumlog.protocol.surroundings import Surroundings, Terms
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.program_end import is_program_ending
-from quorumlog.runtime.system import SystemDisk, lock_file
-from quorumlog.runtime.tasks import start_task
 
 _POLL_S: Final = 0.01
 _PATIENT_POLLS: Final = 30

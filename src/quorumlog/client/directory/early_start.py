@@ -21,12 +21,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime import unpatched
 from quorumlog.client.directory.node_process import NewProcess
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress
 from quorumlog.protocol.surroundings import Surroundings
-from quorumlog.runtime import unpatched
 
 _POLL_S: Final = 0.002
 _DETACH_S: Final = 1.0

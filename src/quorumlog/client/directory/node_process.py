@@ -28,14 +28,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from quorumlog._base.runtime import unpatched
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.interpreter import module_command, module_environment
+from quorumlog._base.runtime.program_end import at_program_end
+from quorumlog._base.runtime.system import file_in_memory
 from quorumlog.errors import Unavailable, UnusableDirectory
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import Surroundings, has_own_files
-from quorumlog.runtime import unpatched
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.interpreter import module_command, module_environment
-from quorumlog.runtime.program_end import at_program_end
-from quorumlog.runtime.system import file_in_memory
 
 _MODULE: Final = "quorumlog.local.process"
 _MAX_SOCKET_PATH_BYTES: Final = 100
@@ -313,7 +313,7 @@ def _leave_directories() -> None:
 def _visit(path: str, deadline_s: float) -> bool:
     """Connect and leave. The node ends this connection at once if it has other clients, and
     otherwise after it has closed its files. False: the node is starting or ending."""
-    from quorumlog.net import local_calls as calls
+    from quorumlog._shared.net import local_calls as calls
 
     connection = dial(path, shared.socket_name(writes=shared.may_write(path)))
     if connection is None:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.parts import ClientParts
@@ -17,7 +18,6 @@ from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.protocol.group_keys import number_of
 from quorumlog.protocol.job_headers import ORIGIN_OFFSET, ORIGIN_TOPIC
 from quorumlog.protocol.names import DEAD_LETTERS
-from quorumlog.runtime.logger import error_text, get_logger
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.consumer import Consumer

@@ -15,6 +15,9 @@ from collections.abc import AsyncGenerator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, cast
 
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime.calling_thread import enter_loop, is_in_loop
+from quorumlog._base.scalars import MAX_TIME_MS
 from quorumlog.client.arguments import checked_offset
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.keyed import EVENT_PARTITION, SeenOffsets
@@ -30,9 +33,6 @@ from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyRead, RecordPa
 from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
-from quorumlog.quoting import command_line
-from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
-from quorumlog.scalars import MAX_TIME_MS
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     ExpectedVersions,

@@ -12,6 +12,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
+from quorumlog._base.runtime.tasks import as_future, gather
 from quorumlog.client.arguments import names_offset
 from quorumlog.client.consuming.fetch_calls import losses_in
 from quorumlog.client.consuming.pull_reader import EventTopic, PullReader
@@ -25,11 +26,10 @@ from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.search import Search, Searcher
 from quorumlog.log.key_index.selectors import AnySelector, selected
 from quorumlog.protocol.topic_id import parse_topic_id
-from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.types import LOSS_JUMP, Start, VersionedRecord
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import ClientState
+    from quorumlog._shared.handlers.source import ClientState
 
 
 async def open_reader(

@@ -8,7 +8,7 @@ methods into those of ``TopicEventStore``.
 from collections.abc import Callable
 from functools import partial
 
-from quorumlog import lazy
+from quorumlog._base import lazy
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
 from quorumlog.client.events.topic_log import AsyncTopicLog

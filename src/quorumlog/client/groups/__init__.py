@@ -1,2 +1,2 @@
 """Consumer groups and work queues. Both keep their state in a table
-(:mod:`quorumlog.groups`)."""
+(:mod:`quorumlog.server.groups`)."""

@@ -14,6 +14,11 @@ from dataclasses import dataclass, replace
 from itertools import dropwhile
 from typing import Final, Literal
 
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.joining import (
@@ -76,11 +81,6 @@ from quorumlog.protocol.names import (
 from quorumlog.protocol.stuck_records import Stuck
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import text_of
-from quorumlog.quoting import command_line
-from quorumlog.runtime import checks
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start
 
 Kind = Literal["consumer", "queue"]

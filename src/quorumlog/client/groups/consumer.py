@@ -10,6 +10,9 @@ from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.handling import Ending, Handling
@@ -24,14 +27,11 @@ from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol.topic_id import text_of
-from quorumlog.runtime import callables, checks
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import Source
+    from quorumlog._shared.handlers.source import Source
 
 DEFAULT_MAX_RECORDS: Final = 5000
 

@@ -8,10 +8,10 @@ from collections.abc import Hashable
 from functools import partial
 from typing import Any
 
+from quorumlog._shared.handlers.activity import Activity, current_activity
+from quorumlog._shared.handlers.timeouts import Handler
 from quorumlog.client.groups.jobs import Delivery
 from quorumlog.client.groups.session import Session
-from quorumlog.handlers.activity import Activity, current_activity
-from quorumlog.handlers.timeouts import Handler
 
 
 class JobOrder:

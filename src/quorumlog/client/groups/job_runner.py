@@ -29,18 +29,18 @@ from math import inf
 from time import perf_counter
 from typing import Any, Final, Generic, cast
 
+from quorumlog._base.runtime import affinity
+from quorumlog._base.runtime.logger import get_logger, text_of
+from quorumlog._base.runtime.metrics import Histogram
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.handlers.failures import is_personal, name_input, reason_of, unwrapped
+from quorumlog._shared.handlers.options import HANDLER
+from quorumlog._shared.handlers.policy import Blame, FailurePolicy, Judgement, PostponedLog
+from quorumlog._shared.handlers.timeouts import late_message
 from quorumlog.client.groups.jobs import J, Reject, postponed, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.handlers.failures import is_personal, name_input, reason_of, unwrapped
-from quorumlog.handlers.options import HANDLER
-from quorumlog.handlers.policy import Blame, FailurePolicy, Judgement, PostponedLog
-from quorumlog.handlers.timeouts import late_message
-from quorumlog.runtime import affinity
-from quorumlog.runtime.logger import get_logger, text_of
-from quorumlog.runtime.metrics import Histogram
-from quorumlog.runtime.tasks import start_task
 from quorumlog.tracing import hooks
 
 _log = get_logger(__name__)

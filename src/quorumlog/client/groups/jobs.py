@@ -11,20 +11,20 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._shared.handlers.defaults import DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.failures import Rejection
+from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.client.consuming.consumed import decoded_value
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord, as_redriven
 from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.codec import Codec
 from quorumlog.errors import AssignmentLost, InvalidArgument
-from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S
-from quorumlog.handlers.failures import Rejection
-from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
-from quorumlog.runtime import checks
-from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import NO_HEADERS, Offset, V, with_event_time
 
 

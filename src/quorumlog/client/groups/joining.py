@@ -24,6 +24,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from quorumlog._base.quoting import command_line
+from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import as_future, gather, start_task
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.topic_finder import MAX_TOPICS, TopicFinder
@@ -57,10 +61,6 @@ from quorumlog.protocol.group_letters import WAKE
 from quorumlog.protocol.names import MAX_GROUP_CHARACTERS, QUEUE_TABLE, check_name
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
-from quorumlog.quoting import command_line
-from quorumlog.runtime import checks
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import as_future, gather, start_task
 from quorumlog.types import Start
 
 if TYPE_CHECKING:

@@ -42,6 +42,9 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 from weakref import ref
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Tasks, after_failure
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
 from quorumlog.client.consuming.reader_set import ReaderSet
@@ -80,7 +83,6 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicRecreated,
 )
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.finished_ranges import (
     MAX_RANGES,
@@ -92,13 +94,11 @@ from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.group_letters import NO_MARKS, Marks, marks_key
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
+    from quorumlog._shared.handlers.source import Source as WorkSource
     from quorumlog.client.groups.letters.repeats import Recounts
-    from quorumlog.handlers.source import Source as WorkSource
 
 _log = get_logger(__name__)
 

@@ -41,6 +41,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     GroupServices,
@@ -57,7 +58,6 @@ from quorumlog.errors import ComparisonFailed
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import decode_note, marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Source
-from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

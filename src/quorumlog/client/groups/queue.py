@@ -14,6 +14,17 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Generic, Self
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._base.runtime.tasks import Tasks, after_failure
+from quorumlog._shared.handlers.activity import WatchedExecutors
+from quorumlog._shared.handlers.coroutines import awaiting
+from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.options import WorkOptions, check_for_tasks
+from quorumlog._shared.handlers.policy import FailurePolicy
+from quorumlog._shared.handlers.timeouts import Handler, limited
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.defaults import DEFAULT_RETRY_TIMEOUT_S
 from quorumlog.client.groups import joining
@@ -36,12 +47,6 @@ from quorumlog.errors import (
     TimedOut,
     Unavailable,
 )
-from quorumlog.handlers.activity import WatchedExecutors
-from quorumlog.handlers.coroutines import awaiting
-from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
-from quorumlog.handlers.options import WorkOptions, check_for_tasks
-from quorumlog.handlers.policy import FailurePolicy
-from quorumlog.handlers.timeouts import Handler, limited
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.protocol.names import (
@@ -51,11 +56,6 @@ from quorumlog.protocol.names import (
     QUEUE_TABLE,
     dead_letter_topic,
 )
-from quorumlog.runtime import callables, checks
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.pacer import Pacer
-from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import Start, V
 
 _log = get_logger(__name__)

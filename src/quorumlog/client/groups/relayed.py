@@ -1,4 +1,4 @@
-"""The members that a node runs for its gRPC callers (``quorumlog.gateway``)."""
+"""The members that a node runs for its gRPC callers (``quorumlog.server.gateway``)."""
 
 from collections.abc import Mapping
 from typing import Any, Final, cast

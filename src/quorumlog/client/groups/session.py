@@ -18,6 +18,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import after_failure, gather
+from quorumlog._shared.handlers.outputs import HandlerOutputs
+from quorumlog._shared.handlers.policy import is_unserved
+from quorumlog._shared.handlers.strays import Verdict
 from quorumlog.client.groups.joining import RETRY_S, GroupServices
 from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.client.routing.retry import can_retry
@@ -26,15 +31,10 @@ from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
-from quorumlog.handlers.outputs import HandlerOutputs
-from quorumlog.handlers.policy import is_unserved
-from quorumlog.handlers.strays import Verdict
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.protocol.table_limits import MAX_OPERATIONS
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import after_failure, gather
 
 _log = get_logger(__name__)
 

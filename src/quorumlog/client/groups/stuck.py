@@ -5,12 +5,12 @@ from contextlib import suppress
 from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
+from quorumlog._shared.handlers.failures import postponement, reason_of
+from quorumlog._shared.handlers.source import Source
 from quorumlog.client.groups.member import Member
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import QuorumlogError
-from quorumlog.handlers.failures import postponement, reason_of
-from quorumlog.handlers.source import Source
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.protocol.stuck_records import IN_A_BATCH, MAX_STUCK, Stuck, encode_stuck, stuck_key
 

@@ -6,6 +6,10 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, cast
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._shared.handlers.failures import Skipped
+from quorumlog._shared.handlers.read_ahead import READ_RECORDS
+from quorumlog._shared.handlers.source import CallBack, Runner
 from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
 from quorumlog.client.groups.joining import can_join_again
@@ -18,10 +22,6 @@ from quorumlog.client.groups.skipping import Skips
 from quorumlog.client.groups.stuck import StuckRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import AssignmentLost, QuorumlogError
-from quorumlog.handlers.failures import Skipped
-from quorumlog.handlers.read_ahead import READ_RECORDS
-from quorumlog.handlers.source import CallBack, Runner
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
+from quorumlog._shared.handlers.outputs import Output
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import InvalidArgument, QuorumlogError
-from quorumlog.handlers.outputs import Output
 from quorumlog.tracing.hooks import NO_SPAN, Span
 
 OnDelivery: TypeAlias = Callable[[RecordMetadata | QuorumlogError], object]

@@ -8,6 +8,7 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime import checks
 from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination.table import AsyncTable
@@ -17,7 +18,6 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS
 from quorumlog.protocol.topic_id import TopicId, first_group_of
-from quorumlog.runtime import checks
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData, RecordLike
 

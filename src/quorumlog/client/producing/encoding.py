@@ -7,13 +7,13 @@ batch.
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import TypeVar, cast
 
+from quorumlog._base.scalars import as_bytes
 from quorumlog.client.routing.routes import Routes
 from quorumlog.codec import Codec, encoded_item
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH
 from quorumlog.log.format.records import record_data
-from quorumlog.scalars import as_bytes
 from quorumlog.types import MAX_RECORD_BYTES, RecordData, RecordLike, V
 from quorumlog.types import ValueItem as ValueItem
 

@@ -8,10 +8,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from quorumlog._base.runtime.tasks import Tasks, shielded
 from quorumlog.client.producing.accumulator import ProducerIdentity
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.runtime.tasks import Tasks, shielded
 
 SHARED_S: Final = 5.0
 """Further partitions can begin to use an id for this time. A partition that has deleted the batches

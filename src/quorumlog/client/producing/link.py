@@ -21,6 +21,7 @@ from contextlib import suppress
 from time import perf_counter
 from typing import Final, Protocol
 
+from quorumlog._base.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.routing.nodes import Nodes
@@ -28,7 +29,6 @@ from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses, w
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Partition, Wait
-from quorumlog.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
 WINDOW_MESSAGE_BYTES: Final = 192 * 1024

@@ -11,6 +11,9 @@ from dataclasses import dataclass
 from time import perf_counter
 from typing import Final, Protocol
 
+from quorumlog._base.runtime.affinity import Affinity
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.tasks import Tasks, after_cancellation
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier
@@ -42,9 +45,6 @@ from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
-from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import Tasks, after_cancellation
 
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
 

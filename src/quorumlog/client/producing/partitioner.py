@@ -12,9 +12,9 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from quorumlog._base.scalars import as_bytes
 from quorumlog.log.format import loops
 from quorumlog.protocol.partitioning import partition_of_key as partition_of_key
-from quorumlog.scalars import as_bytes
 
 
 def murmur2_partition(key: bytes | str, partition_count: int) -> int:

@@ -29,6 +29,13 @@ from threading import get_ident
 from types import TracebackType
 from typing import Any, Final, Generic, Protocol
 
+from quorumlog._base.runtime.affinity import forks
+from quorumlog._base.runtime.checks import many_records, time_limit, whole_number
+from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._base.scalars import argument, as_bytes
+from quorumlog._shared.handlers.outputs import HandlerOutputs, Output, current_outputs
+from quorumlog._shared.handlers.strays import Target
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.defaults import (
     DEFAULT_BATCH_BYTES,
@@ -75,16 +82,9 @@ from quorumlog.errors import (
     RecordTooLarge,
     TimedOut,
 )
-from quorumlog.handlers.outputs import HandlerOutputs, Output, current_outputs
-from quorumlog.handlers.strays import Target
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
-from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.checks import many_records, time_limit, whole_number
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.pacer import Pacer
-from quorumlog.scalars import argument, as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordLike, V, subclassable
 

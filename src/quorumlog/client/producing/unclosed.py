@@ -13,9 +13,9 @@ from functools import cache
 from typing import Final, Protocol
 from weakref import WeakSet
 
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.runtime.program_end import before_program_end
 from quorumlog.client.defaults import LAST_DELIVERY_S
-from quorumlog.program_warnings import warn_of_loss
-from quorumlog.runtime.program_end import before_program_end
 
 _REPORT_S: Final = 1.0
 """How long an event loop may take to report, after its time for the delivery."""

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.tasks import together
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import cluster_info
@@ -24,7 +25,6 @@ from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import NodeTooOld, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.tasks import together
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import ClusterInfo, NodeInfo
@@ -17,7 +18,6 @@ from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import InvalidArgument, NodeTooOld, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:

@@ -14,6 +14,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._shared.permissions.rules import GROUP, question_about
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.consuming.offset_lists import Unread
 from quorumlog.client.groups.admin import TABLES, Kind, groups_among
@@ -24,12 +26,10 @@ from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import QuorumlogError
-from quorumlog.permissions.rules import GROUP, question_about
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import first_group_of, parse_topic_id
-from quorumlog.runtime.tasks import gather
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

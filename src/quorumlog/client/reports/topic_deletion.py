@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from quorumlog._base.quoting import command_line
 from quorumlog.client.reports.documents import Document
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.quoting import command_line
 
 
 @dataclass(frozen=True, slots=True)

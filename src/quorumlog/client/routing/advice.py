@@ -6,6 +6,7 @@ that this also works with nodes of earlier releases. Any other text stays as it 
 
 from typing import Final
 
+from quorumlog._base.quoting import command_line
 from quorumlog.errors import (
     InvalidArgument,
     QuorumlogError,
@@ -13,7 +14,6 @@ from quorumlog.errors import (
     UnknownGroup,
     UnknownTopic,
 )
-from quorumlog.quoting import command_line
 
 _CALL_OF_COMMAND: Final = {
     "quorumlog topic create {}": 'create_topic("{}")',

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable, Hashable
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.waiting_line import WaitingLine
 from quorumlog.errors import Overloaded, QuorumlogError
 from quorumlog.protocol.doubt import not_sent
-from quorumlog.runtime.waiting_line import WaitingLine
 
 SLOW_S: Final = 0.5
 _MAX_BYTES: Final = 4 * 1024 * 1024

@@ -26,6 +26,9 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.calling_thread import client_time_s, enter_loop, is_in_loop
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.routing.call_windows import Slot
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, gave_up
@@ -47,9 +50,6 @@ from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.calling_thread import client_time_s, enter_loop, is_in_loop
-from quorumlog.runtime.tasks import gather
 from quorumlog.types import MAX_LISTED_PARTITIONS
 
 T = TypeVar("T")

@@ -19,6 +19,8 @@ from weakref import WeakSet
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.routing.one_cluster import GET_METADATA, OneCluster, ask_cluster
 from quorumlog.client.routing.retry import PROBE_S, can_retry
 from quorumlog.client.transport import (
@@ -34,8 +36,6 @@ from quorumlog.client.transport import (
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import not_sent
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks
 
 HEAD_START_S: Final = 0.25
 """The node's own address is tried alone for this time. A firewall may drop its packets."""

@@ -10,6 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import Message
 
+from quorumlog._base.runtime.affinity import Affinity
+from quorumlog._base.runtime.backoff import Backoff
+from quorumlog._base.runtime.calling_thread import enter_loop
+from quorumlog._shared.net.addresses import parse_address
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.loop_clock import LoopClock
@@ -32,15 +36,11 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.net.addresses import parse_address
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.advice import Error, advise_locally
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait
-from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.calling_thread import enter_loop
 
 if TYPE_CHECKING:
     from quorumlog.client.routing.kept_streams import KeptStreams
@@ -428,7 +428,7 @@ class Nodes:
         if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:
-            from quorumlog.net.tls.diagnosis import tls_failure
+            from quorumlog._shared.net.tls.diagnosis import tls_failure
 
             # The last attempt may have been at a node that is down.
             return tls_failure(self._tls_cause)

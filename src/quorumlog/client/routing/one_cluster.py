@@ -13,6 +13,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from quorumlog._base.quoting import shell_word
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import start_task
 from quorumlog.client.routing.retry import Patience
 from quorumlog.client.transport import ADMIN_SERVICE, Connection
 from quorumlog.errors import (
@@ -25,9 +28,6 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import not_sent
-from quorumlog.quoting import shell_word
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import start_task
 
 GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 

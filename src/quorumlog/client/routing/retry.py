@@ -8,6 +8,8 @@ from copy import copy
 from math import inf
 from typing import Final
 
+from quorumlog._base.runtime.calling_thread import client_time_s
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.errors import (
     InvariantViolation,
     NotLeader,
@@ -18,8 +20,6 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.runtime.calling_thread import client_time_s
-from quorumlog.runtime.tasks import Tasks
 
 LATE_S: Final = 0.5
 

@@ -18,6 +18,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.calling_thread import client_time_s, enter_loop
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, is_from_leader
 from quorumlog.client.transport import ADMIN_SERVICE
@@ -44,9 +47,6 @@ from quorumlog.protocol.topic_id import (
     parse_topic_id,
     topic_id_of,
 )
-from quorumlog.runtime.calling_thread import client_time_s, enter_loop
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import MAX_RECORD_BYTES
 
 LAYOUT_AGE_S: Final = 5.0

@@ -3,11 +3,11 @@
 from abc import abstractmethod
 from functools import partial
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.affinity import check_running
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.locking import Locks
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.runtime.affinity import check_running
 
 
 class Coordinator(Locks):

@@ -3,10 +3,10 @@
 from abc import ABC, abstractmethod
 from functools import partial
 
-from quorumlog import lazy
+from quorumlog._base import lazy
+from quorumlog._base.runtime.affinity import check_running
+from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
-from quorumlog.runtime.affinity import check_running
-from quorumlog.runtime.background_loop import BackgroundLoop
 
 
 class Locks(ABC):

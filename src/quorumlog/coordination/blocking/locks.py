@@ -10,6 +10,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
+from quorumlog._base.runtime import callables
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog._base.runtime.complete_reads import complete_read
+from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
 from quorumlog.coordination.leases import AsyncLease
@@ -17,10 +21,6 @@ from quorumlog.coordination.locks import AsyncHeldLock, AsyncLock, exiting, not_
 from quorumlog.coordination.models import Holder
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.errors import Closed, LockBusy, LockLost
-from quorumlog.runtime import callables
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.runtime.former_names import KeepsFormerNames
 
 T = TypeVar("T")
 A = TypeVar("A", bound=AsyncLease)

@@ -8,6 +8,8 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Generic, Self
 
+from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import HasId
 from quorumlog.coordination.blocking.locking import Locks
 from quorumlog.coordination.blocking.locks import Lease, kept
@@ -17,8 +19,6 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
 from quorumlog.errors import UndecodableValue
-from quorumlog.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog.runtime.former_names import KeepsFormerNames
 
 
 class Watch(Generic[V]):

@@ -18,11 +18,11 @@ from threading import Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.rate_limit import RateLimit
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import Closed, PermissionDenied
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.signal_handlers import reraise_interruption
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.snapshots import Snapshot

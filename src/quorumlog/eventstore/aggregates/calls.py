@@ -22,9 +22,9 @@ from contextlib import suppress
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
+from quorumlog._base.runtime.affinity import forks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import InvariantViolation
-from quorumlog.runtime.affinity import forks
-from quorumlog.signal_handlers import reraise_interruption
 
 T = TypeVar("T")
 
@@ -92,7 +92,7 @@ class TaskCalls:
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
         # Imported here, because synchronous programs do not need it.
-        from quorumlog.runtime.threads import to_thread
+        from quorumlog._base.runtime.threads import to_thread
 
         return await to_thread(function, *arguments)
 

@@ -28,6 +28,8 @@ from datetime import datetime
 from typing import Any, Final, Generic
 from uuid import UUID
 
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import (
     FailedVersion,
     OutcomeUnknown,
@@ -52,8 +54,6 @@ from quorumlog.eventstore.translation import (
 from quorumlog.log.key_index.conditions import checked_version, shown_expectation
 from quorumlog.log.key_index.paging import KeyCursor
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.runtime import callables, checks
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import (
     ABSENT,
     MAX_VERSION,

@@ -13,8 +13,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from quorumlog._base.runtime.threads import to_thread
 from quorumlog.eventstore import encryption
-from quorumlog.runtime.threads import to_thread
 
 
 class SnapshotFiles:

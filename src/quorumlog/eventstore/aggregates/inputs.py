@@ -13,8 +13,8 @@ from functools import lru_cache
 from threading import RLock
 from typing import Any, Final
 
-from quorumlog.program_warnings import warn_of_loss
-from quorumlog.signal_handlers import reraise_interruption
+from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.signal_handlers import reraise_interruption
 
 REMEDY: Final = "read its data before `execute`, pass that, and do not change it in the decision"
 

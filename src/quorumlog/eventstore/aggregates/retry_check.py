@@ -42,9 +42,9 @@ from types import (
 from typing import Any, Final, NoReturn
 from uuid import UUID
 
+from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog.errors import WrongExpectedVersion
 from quorumlog.eventstore.aggregates.inputs import REMEDY, Inputs, Recording
-from quorumlog.program_warnings import warn_of_loss
 
 Outcome = list[object] | Exception
 """The contents of a decision's events, or its error."""

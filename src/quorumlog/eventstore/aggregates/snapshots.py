@@ -27,11 +27,11 @@ from copy import deepcopy
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore import encryption
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import VersionedRecord
 
 _FORMAT: Final = 1

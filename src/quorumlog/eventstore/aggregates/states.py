@@ -33,6 +33,9 @@ from inspect import signature
 from itertools import starmap
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from quorumlog._base.program_warnings import warn_of_argument, warn_of_loss
+from quorumlog._base.runtime import callables, checks
+from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError, InvalidArgument, NotFound
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
@@ -52,9 +55,6 @@ from quorumlog.eventstore.translation import events_of, is_event, stored_records
 from quorumlog.log.key_index.key_reads import AsyncKeyReads, KeyReads
 from quorumlog.log.key_index.paging import KeyCursor, Overtaken
 from quorumlog.log.key_index.reading import decoded
-from quorumlog.program_warnings import warn_of_argument, warn_of_loss
-from quorumlog.runtime import callables, checks
-from quorumlog.scalars import argument
 from quorumlog.types import (
     MAX_VERSION,
     ExpectedVersions,

@@ -9,8 +9,8 @@ import os
 import re
 from typing import Final
 
+from quorumlog._base.runtime.system import lock_file
 from quorumlog.errors import UnusableDirectory
-from quorumlog.runtime.system import lock_file
 
 _SHARED_BY_MACHINES: Final = re.compile(
     r"nfs\d?|cifs|smb.*|afs|ceph|coda|lustre|gpfs|beegfs|gfs2|ocfs2|vboxsf|virtiofs|fakeowner"

@@ -17,10 +17,10 @@ import stat
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.system import SystemDisk, SystemFile, SystemLock
 from quorumlog.errors import UnusableDirectory
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.runs import RUNS_NAME
-from quorumlog.runtime.system import SystemDisk, SystemFile, SystemLock
 
 _SOCKETS: Final = tuple(
     name + suffix

@@ -16,14 +16,14 @@ from functools import partial
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from quorumlog.control.key_indexes import FileKeyStores
+from quorumlog._base.runtime.memory_disk import MemoryDisk
+from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.key_index.files import open_sqlite
 from quorumlog.log.key_index.store import Conversion, KeyStore, MemoryKeyStore
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
-from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.server.control.key_indexes import FileKeyStores
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _STAMP_BYTES: Final = 16 * 1024

@@ -13,13 +13,13 @@ import os
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.ports import Disk
+from quorumlog._base.runtime import unpatched
 from quorumlog.client.known_store import inode_of, store_id_in, what_happened
 from quorumlog.errors import DirectoryChanged
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.ports import Disk
 from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
-from quorumlog.runtime import unpatched
 
 _RUNS_FLAGS: Final = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)  # `memory:` imports this on Windows
 

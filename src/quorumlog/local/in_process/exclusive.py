@@ -23,6 +23,9 @@ from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Final
 
+from quorumlog._base.runtime.program_end import at_program_end, is_program_ending
+from quorumlog._base.runtime.system import SystemClock, SystemDisk, descriptor_limit, require_posix
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import LogLocked, UnusableDirectory
@@ -39,13 +42,10 @@ from quorumlog.local.in_process.node_thread import (
 )
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
-from quorumlog.metadata.capacity import PartitionCapacity
-from quorumlog.node.core import Resources
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
-from quorumlog.runtime.program_end import at_program_end, is_program_ending
-from quorumlog.runtime.system import SystemClock, SystemDisk, descriptor_limit, require_posix
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.metadata.capacity import PartitionCapacity
+from quorumlog.server.node.core import Resources
 
 _EXIT_S: Final = 5.0
 """How long the end of the program waits for its nodes. The others recover as after a crash."""

@@ -33,14 +33,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from quorumlog.control.key_indexes import FileKeyStores
+from quorumlog._base.runtime.affinity import at_fork
+from quorumlog._base.runtime.cached_reads import WouldBlock, avoids_locks, may_block
+from quorumlog._base.runtime.system import SystemFile, SystemLock, descriptor_limit
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.log.key_index.store import Conversion, KeyStore
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.cached_reads import WouldBlock, avoids_locks, may_block
-from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
-from quorumlog.signal_handlers import reraise_interruption
+from quorumlog.server.control.key_indexes import FileKeyStores
 from quorumlog.types import Buffer, RaftGroupId
 
 if TYPE_CHECKING:

@@ -19,6 +19,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
+from quorumlog._base.runtime.cached_reads import WouldBlock
+from quorumlog._base.runtime.cancellation import finish
+from quorumlog._base.runtime.logger import error_text, get_logger
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._base.signal_handlers import reraise_interruption
+from quorumlog._shared.net.local_calls import FrameDecoder, Link
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
@@ -27,13 +33,7 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import QueryRead
-from quorumlog.net.local_calls import FrameDecoder, Link
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.cached_reads import WouldBlock
-from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.tasks import start_task
-from quorumlog.signal_handlers import reraise_interruption
 
 _log = get_logger(__name__)
 

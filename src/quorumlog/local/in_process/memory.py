@@ -18,16 +18,16 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
+from quorumlog._base.runtime.affinity import at_fork, forks
+from quorumlog._base.runtime.memory_disk import MemoryDisk
+from quorumlog._base.runtime.system import SystemClock, ThreadExecutor
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
 from quorumlog.local.in_process.node_thread import in_node_thread, node_thread, serve_shared
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.log.key_index.store import MemoryKeyStore
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Resources
-from quorumlog.runtime.affinity import at_fork, forks
-from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.runtime.system import SystemClock, ThreadExecutor
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import Executors, Resources
 from quorumlog.types import RaftGroupId
 
 T = TypeVar("T")
@@ -157,7 +157,7 @@ class InlineExecutor:
 
 class MemoryKeyStores:
     """The stores of the key indexes in memory, by Raft group. Implements
-    :class:`~quorumlog.control.key_indexes.KeyStores`."""
+    :class:`~quorumlog.server.control.key_indexes.KeyStores`."""
 
     def __init__(self) -> None:
         self._stores: dict[RaftGroupId, MemoryKeyStore] = {}

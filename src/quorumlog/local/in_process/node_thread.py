@@ -16,18 +16,18 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, closing
 from typing import Any, Final
 
+from quorumlog._base.runtime.affinity import at_fork, check_threads
+from quorumlog._base.runtime.background_loop import close_in_subinterpreter
+from quorumlog._base.runtime.cpython import is_subinterpreter
+from quorumlog._base.runtime.log_relay import HandlerGuard
+from quorumlog._base.runtime.loop_tasks import LoopTasks
+from quorumlog._base.runtime.loop_thread import LoopThread
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
 from quorumlog.local.node.executor_share import ExecutorShare, OrderedShare
-from quorumlog.node.core import Executors, new_threads
-from quorumlog.runtime.affinity import at_fork, check_threads
-from quorumlog.runtime.background_loop import close_in_subinterpreter
-from quorumlog.runtime.cpython import is_subinterpreter
-from quorumlog.runtime.log_relay import HandlerGuard
-from quorumlog.runtime.loop_tasks import LoopTasks
-from quorumlog.runtime.loop_thread import LoopThread
-from quorumlog.runtime.tasks import gather
+from quorumlog.server.node.core import Executors, new_threads
 
 _BUSY_NODES: Final = 8
 """The number of nodes that can build a key index at once, and the number that can compact. Both can

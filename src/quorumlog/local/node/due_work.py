@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import OutcomeUnknown, StorageError, Unavailable
-from quorumlog.metadata.state import MetadataState
-from quorumlog.node.core import NodeCore
 from quorumlog.protocol.topic_config import DELETE
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.core import NodeCore
 from quorumlog.types import RaftGroupId
 
 TURNS_S: Final = 2.0

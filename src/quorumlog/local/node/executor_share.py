@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from quorumlog._base.runtime.system import ThreadExecutor
+from quorumlog._base.runtime.tasks import as_future
 from quorumlog.errors import Closed
-from quorumlog.runtime.system import ThreadExecutor
-from quorumlog.runtime.tasks import as_future
 
 T = TypeVar("T")
 

@@ -16,12 +16,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorumlog.access.callers import Caller
 from quorumlog.api.services import Services
 from quorumlog.api.serving.methods import Method
-from quorumlog.control.controller import Controller
-from quorumlog.metadata.model import Topic
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.control.controller import Controller
+from quorumlog.server.metadata.model import Topic
 from quorumlog.types import RaftGroupId
 
 OPEN_ALL_AFTER_S: Final = 5.0

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import OutcomeUnknown, StorageError, Unavailable
-from quorumlog.node.core import NodeCore
+from quorumlog.server.node.core import NodeCore
 
 IDLE_AFTER_S: Final = 5.0
 """A node sleeps after one or two of these periods without a write."""

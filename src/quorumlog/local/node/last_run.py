@@ -12,8 +12,8 @@ import json
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from quorumlog.cleaning.lone_clock import MAX_GAPS, ClockState, Gap
-from quorumlog.ports import Disk
+from quorumlog._base.ports import Disk
+from quorumlog.server.cleaning.lone_clock import MAX_GAPS, ClockState, Gap
 
 NAME: Final = "node.last-run"
 

@@ -25,23 +25,29 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import quorumlog
-from quorumlog.access.audit import AuditLog
-from quorumlog.access.callers import Caller
-from quorumlog.access.gate import Gate
+from quorumlog._base.ports import Member, MemberState
+from quorumlog._base.runtime.system import ThreadExecutor
+from quorumlog._base.runtime.tasks import start_task
+from quorumlog._shared.net.peer_calls import PeerCalls
 from quorumlog.api.services import Services
-from quorumlog.broker.limits import Limits
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.local.node.due_work import do_due_work, partitions_to_visit
 from quorumlog.local.node.executor_share import ExecutorShare
 from quorumlog.local.node.first_use import FirstUse
 from quorumlog.local.node.idle import Sleeper
 from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
-from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.levels import NEWEST, parse_level
-from quorumlog.metadata.model import LOCAL_ADDRESS
-from quorumlog.net.peer_calls import PeerCalls
-from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import (
+from quorumlog.protocol.releases import Level
+from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import GroupList
+from quorumlog.server.access.audit import AuditLog
+from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.gate import Gate
+from quorumlog.server.broker.limits import Limits
+from quorumlog.server.metadata._pb import metadata_pb2
+from quorumlog.server.metadata.levels import NEWEST, parse_level
+from quorumlog.server.metadata.model import LOCAL_ADDRESS
+from quorumlog.server.node.config import NodeConfig
+from quorumlog.server.node.core import (
     CoreConfig,
     NodeCore,
     Resources,
@@ -50,20 +56,14 @@ from quorumlog.node.core import (
     load_keys,
     open_node_bucket,
 )
-from quorumlog.node.identity import Seat
-from quorumlog.node.memory_total import find_budgets
-from quorumlog.node.storage import DataDirectory, disk_full, unusable
-from quorumlog.ports import Member, MemberState
-from quorumlog.protocol.releases import Level
-from quorumlog.replication.core.members import Members
-from quorumlog.replication.group_list import GroupList
-from quorumlog.runtime.system import ThreadExecutor
-from quorumlog.runtime.tasks import start_task
+from quorumlog.server.node.identity import Seat
+from quorumlog.server.node.memory_total import find_budgets
+from quorumlog.server.node.storage import DataDirectory, disk_full, unusable
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
-    from quorumlog.node.metrics.node_metrics import NodeMetrics
-    from quorumlog.node.metrics.problems import Reports
+    from quorumlog.server.node.metrics.node_metrics import NodeMetrics
+    from quorumlog.server.node.metrics.problems import Reports
 
 _OWN_LOOP_FLUSH_S: Final = 0.004
 """Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
@@ -373,7 +373,7 @@ class LocalNode:
         metrics."""
         if self._metrics is None:
             # Here, because few programs ask for the status.
-            from quorumlog.node.metrics.node_metrics import NodeMetrics
+            from quorumlog.server.node.metrics.node_metrics import NodeMetrics
 
             self._metrics = NodeMetrics(
                 name=self._name,

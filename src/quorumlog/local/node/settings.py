@@ -5,10 +5,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.node.config import NodeConfig, read_settings
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.system import expand_home
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import expand_home
+from quorumlog.server.node.config import NodeConfig, read_settings
 
 _log = get_logger(__name__)
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from quorumlog._base.runtime.system import NO_EXTENSIONS, environment_without_settings
 from quorumlog.log.format import loops
-from quorumlog.runtime.system import NO_EXTENSIONS, environment_without_settings
 from tools.compile_loops import SOURCES, SWITCH
 from twins.builds import FLAW, needs_compiled_loops
 
@@ -106,5 +106,5 @@ def test_the_second_line_of_the_version_names_the_loops():
 
 @pytest.mark.long
 def test_a_node_imports_the_twins_at_its_start():
-    (modules,) = output_of("-c", "import sys, quorumlog.node.node; print(*sys.modules)")
+    (modules,) = output_of("-c", "import sys, quorumlog.server.node.node; print(*sys.modules)")
     assert {f"{loops.__name__}.plain.{each}" for each in loops.SUBJECTS} <= {*modules.split()}

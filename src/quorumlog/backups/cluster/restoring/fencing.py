@@ -11,19 +11,19 @@ that it has seen, and refuses writes with a lower one.
 from dataclasses import replace
 from typing import Final
 
+from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.client_state import MAX_FENCING_TOKEN, ClientState
-from quorumlog.partition.client_state_commands import (
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.client_state import MAX_FENCING_TOKEN, ClientState
+from quorumlog.server.partition.client_state_commands import (
     RaiseFence,
     decode_client_state_command,
     is_client_state_command,
 )
-from quorumlog.partition.snapshot import PartitionState
-from quorumlog.partition.start_command import StartCommand
-from quorumlog.tables.commands import TOKENS_PER_TABLE
+from quorumlog.server.partition.snapshot import PartitionState
+from quorumlog.server.partition.start_command import StartCommand
 
 BELOW_ALL_LOCKS: Final = TOKENS_PER_TABLE
 """A lock is stored in a table. The tokens of a table begin at the number of its Raft group times

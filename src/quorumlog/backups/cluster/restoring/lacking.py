@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import catalog_in_backup
 from quorumlog.backups.cluster.restoring.point import Point
@@ -28,8 +29,7 @@ from quorumlog.backups.cluster.stored.manifest import (
 from quorumlog.backups.cluster.stored.objects import can_decrypt, key_of
 from quorumlog.errors import NotFound, StorageError
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.metadata.state import MetadataState
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 

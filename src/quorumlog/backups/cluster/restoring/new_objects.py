@@ -23,12 +23,13 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint
 from quorumlog.backups.cluster.stored.objects import has_active_key
 from quorumlog.backups.cluster.stored.pieces import Piece
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.catalog import Catalog, partition_folder
-from quorumlog.partition.bucket.objects import (
+from quorumlog.server.partition.bucket.catalog import Catalog, partition_folder
+from quorumlog.server.partition.bucket.objects import (
     Block,
     Extent,
     decode_head,
@@ -37,9 +38,8 @@ from quorumlog.partition.bucket.objects import (
     encode_page,
     extent_of_object,
 )
-from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
-from quorumlog.runtime.tasks import for_each
-from quorumlog.tiering.registry import Registry
+from quorumlog.server.partition.bucket.storage import ObjectStorage, TieringConfig
+from quorumlog.server.tiering.registry import Registry
 from quorumlog.types import Index, Offset, RaftGroupId
 
 PAGE_OBJECTS: Final = TieringConfig().page_objects

@@ -25,6 +25,8 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import last_command
 from quorumlog.backups.cluster.restoring.new_objects import fingerprint_of, write_objects
@@ -40,7 +42,6 @@ from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import Uploads, find_uploads
-from quorumlog.cleaning.producer_memory import remembered_batches
 from quorumlog.errors import ConfigError
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
@@ -49,17 +50,16 @@ from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import save_snapshot
-from quorumlog.metadata.deleted import DeletedTopic, is_staged
-from quorumlog.metadata.levels import LEVEL_0_3
-from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.producers import ProducerMemory
-from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.cleaning.producer_memory import remembered_batches
+from quorumlog.server.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.server.metadata.levels import LEVEL_0_3
+from quorumlog.server.metadata.model import PartitionInfo
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.producers import ProducerMemory
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _DOWNLOAD: Final = "download"

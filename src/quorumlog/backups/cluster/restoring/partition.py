@@ -63,12 +63,12 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.metadata.model import Topic
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.objects import Block, Extent
-from quorumlog.partition.snapshot import PartitionState
-from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.protocol.topic_config import UNSET
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.objects import Block, Extent
+from quorumlog.server.partition.snapshot import PartitionState
+from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 _MAX_NAMED: Final = 10

@@ -37,6 +37,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 
+from quorumlog._base.ports import Bucket
 from quorumlog.backups.cluster.catalogs import starts_in_backup
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch
@@ -61,10 +62,9 @@ from quorumlog.errors import Corrupt, KeyMissing, NotFound, ProtocolError
 from quorumlog.log.format.batch import Batch, Kind, gap_batch
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.metadata.model import Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
-from quorumlog.ports import Bucket
+from quorumlog.server.metadata.model import Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.storage import ObjectStorage, TieringConfig
 from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 
 

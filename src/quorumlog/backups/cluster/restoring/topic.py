@@ -6,7 +6,7 @@ each replica gets the log itself:
 1. The topic is *staged*: the metadata has it as a deleted topic, so no node opens its replicas.
 2. The records that were in object storage go through a node to the cluster's bucket.
 3. Each replica gets the batches, and writes them to its files
-   (:mod:`quorumlog.broker.backups.staging`).
+   (:mod:`quorumlog.server.broker.backups.staging`).
 4. One command activates the topic. This is the commit point. After an error, the staged topic is
    purged instead.
 
@@ -24,6 +24,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.api.backup_service import origin_message
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.catalogs import last_command, start_command_in, with_command
@@ -41,20 +42,19 @@ from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches, join
 from quorumlog.log.format.compression import for_any_reader
 from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
-from quorumlog.metadata.growth import count_machines, with_target
-from quorumlog.metadata.levels import LEVEL_0_4
-from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.objects import Block
-from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.producers import ProducerTable
-from quorumlog.partition.snapshot import PartitionState
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.topic_config import AS_PRODUCED, kafka_edits_between
 from quorumlog.protocol.topic_id import text_of, topic_id_of
 from quorumlog.replication.core.members import Members
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.metadata.growth import count_machines, with_target
+from quorumlog.server.metadata.levels import LEVEL_0_4
+from quorumlog.server.metadata.model import PartitionInfo, Topic
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.objects import Block
+from quorumlog.server.partition.machine import PartitionMachine
+from quorumlog.server.partition.producers import ProducerTable
+from quorumlog.server.partition.snapshot import PartitionState
 
 WRITE_BYTES: Final = 2 * 1024 * 1024
 """A request ends with the batch that reaches this size."""

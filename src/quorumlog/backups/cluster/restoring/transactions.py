@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.catalogs import start_command_in, with_command
 from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint
 from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
@@ -25,10 +26,9 @@ from quorumlog.log.cleaning.record_filter import without_aborted
 from quorumlog.log.format.batch import TRANSACTIONAL, Batch, Draft, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.reading.aborted import AbortedRange, AbortedRanges
-from quorumlog.metadata.state import MetadataState
-from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.types import RaftGroupId
 
 

@@ -27,6 +27,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+from quorumlog._base.ports import Bucket
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.stored.manifest import (
     DAMAGED,
     Boundary,
@@ -43,8 +45,6 @@ from quorumlog.backups.cluster.stored.manifest import (
 )
 from quorumlog.backups.cluster.stored.repeating import repeated
 from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
-from quorumlog.ports import Bucket
-from quorumlog.runtime.tasks import for_each
 from quorumlog.types import RaftGroupId
 
 T = TypeVar("T")

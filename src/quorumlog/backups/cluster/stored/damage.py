@@ -17,10 +17,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.manifest import Manifest, Stored
 from quorumlog.errors import Corrupt, QuorumlogError
-from quorumlog.runtime.tasks import for_each
 
 CYCLE_MS: Final = 30 * 86_400_000
 """The backups that are taken within these 30 days together read every object at least once."""

@@ -37,13 +37,13 @@ from typing import Any, Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._base.quoting import command_line
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
-from quorumlog.metadata.levels import LEVEL_0_4
-from quorumlog.partition.bucket.objects import Extent
 from quorumlog.protocol.releases import release_of
-from quorumlog.quoting import command_line
+from quorumlog.server.metadata.levels import LEVEL_0_4
+from quorumlog.server.partition.bucket.objects import Extent
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 FORMAT: Final = 3
@@ -207,7 +207,7 @@ class ObjectCopy(NamedTuple):
     Attributes:
         base_offset: the first offset in it. ``stored.end`` has its end.
         head_bytes, head_crc: the size and the checksum of the copy's head, which a reader needs
-            (:mod:`quorumlog.partition.bucket.objects`).
+            (:mod:`quorumlog.server.partition.bucket.objects`).
         original_number, original_crc: identify the original in the catalog of the partition. The
             next backup uses this copy again if they are still the same.
     """

@@ -4,7 +4,8 @@ A part is the header of a segment, followed by batches as that segment would sto
 that encrypts segments also encrypts backups. A snapshot of a state machine is cut into the bodies
 of COMMAND batches, and so is encrypted in the same way.
 
-The copies from object storage have another format (:mod:`quorumlog.partition.bucket.objects`).
+The copies from object storage have another format
+(:mod:`quorumlog.server.partition.bucket.objects`).
 
 A *part* is the unit in which a backup of a cluster is stored: a whole object in the backup's
 location, or a range of one. Taking a backup encodes the parts, and a restore decodes them. A
@@ -30,7 +31,7 @@ from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
-from quorumlog.partition.bucket.objects import decode_head
+from quorumlog.server.partition.bucket.objects import decode_head
 from quorumlog.types import Index, Offset, Term
 
 

@@ -1,9 +1,9 @@
 """Reads the *pieces* from which a restore takes the records that were in object storage.
 
-A piece is one object in the format of a bucket (:mod:`quorumlog.partition.bucket.objects`). Usually
-it is the backup's copy of the object. Where the backup has no copy, as in a backup of release 0.3,
-the original may still be in the bucket that the operator names. :class:`Piece` lets the restore
-treat both alike.
+A piece is one object in the format of a bucket (:mod:`quorumlog.server.partition.bucket.objects`).
+Usually it is the backup's copy of the object. Where the backup has no copy, as in a backup of
+release 0.3, the original may still be in the bucket that the operator names. :class:`Piece` lets
+the restore treat both alike.
 
 The *head* of an object lists its *blocks*, which contain the batches. The *catalog* of a partition
 lists its objects, in *pages*. ``restoring/partition.py`` chooses the pieces that a restore uses.
@@ -15,16 +15,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.manifest import Boundary, ObjectCopy, Offsets, holes_in
 from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import Batch, iterate_batches
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.objects import Block, decode_blocks, decode_head
-from quorumlog.partition.bucket.reader import BucketReader, ListedObject
-from quorumlog.partition.bucket.storage import ObjectStorage
-from quorumlog.runtime.tasks import for_each
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.objects import Block, decode_blocks, decode_head
+from quorumlog.server.partition.bucket.reader import BucketReader, ListedObject
+from quorumlog.server.partition.bucket.storage import ObjectStorage
 
 WITHOUT_THEM: Final = "To restore without them, add --allow-missing"
 

@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
+from quorumlog._base.ports import Bucket, BucketRefused, StoredObject
+from quorumlog._base.runtime.backoff import Backoff
 from quorumlog.client.routing.retry import gave_up
 from quorumlog.errors import Unavailable
-from quorumlog.ports import Bucket, BucketRefused, StoredObject
-from quorumlog.runtime.backoff import Backoff
 
 T = TypeVar("T")
 
@@ -50,8 +50,8 @@ async def repeated(
 
 
 class RepeatingBucket:
-    """A :class:`~quorumlog.ports.Bucket` that passes each request to another one, and repeats it
-    for ``timeout_s`` while it fails.
+    """A :class:`~quorumlog._base.ports.Bucket` that passes each request to another one, and repeats
+    it for ``timeout_s`` while it fails.
     """
 
     def __init__(self, bucket: Bucket, timeout_s: float) -> None:

@@ -33,6 +33,7 @@ from random import Random
 from typing import Final
 
 import quorumlog
+from quorumlog._base.runtime.tasks import for_each, start_task
 from quorumlog.backups.cluster.calls import ClusterCalls, Read, is_transient, name_of
 from quorumlog.backups.cluster.stored.archive import COMPLETE, UNFINISHED, Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch
@@ -68,12 +69,11 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.metadata.deleted import is_staged
-from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4
-from quorumlog.metadata.model import PartitionInfo
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.replication.catch_up.generations import is_left_behind
-from quorumlog.runtime.tasks import for_each, start_task
+from quorumlog.server.metadata.deleted import is_staged
+from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4
+from quorumlog.server.metadata.model import PartitionInfo
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 PROGRESS_S: Final = 30.0

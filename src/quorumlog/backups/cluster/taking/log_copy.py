@@ -25,10 +25,10 @@ from quorumlog.backups.cluster.stored.objects import batches_of_state, continuin
 from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.state_snapshot import STATE_WITH_TRANSACTIONS, decode_snapshot
-from quorumlog.partition.snapshot import PartitionState
-from quorumlog.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.partition.transaction_state import TransactionState
 from quorumlog.protocol._pb.backup_pb2 import ReadLogResponse
+from quorumlog.server.partition.snapshot import PartitionState
+from quorumlog.server.partition.start_command import StartCommand, repeats_transactions
+from quorumlog.server.partition.transaction_state import TransactionState
 
 CHUNK_BYTES: Final = 16 * 1024 * 1024
 """An object ends with the response that reaches this size."""

@@ -23,6 +23,8 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from quorumlog._base.ports import Bucket
+from quorumlog._base.runtime.tasks import for_each
 from quorumlog.backups.cluster.calls import ClusterCalls, Read
 from quorumlog.backups.cluster.catalogs import catalog_at_node
 from quorumlog.backups.cluster.stored.archive import Archive
@@ -40,17 +42,15 @@ from quorumlog.backups.cluster.stored.objects import has_active_key
 from quorumlog.backups.cluster.stored.pieces import piece_of
 from quorumlog.errors import ConfigError, StorageError
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.partition.bucket.catalog import Catalog
-from quorumlog.partition.bucket.objects import (
+from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.server.partition.bucket.catalog import Catalog
+from quorumlog.server.partition.bucket.objects import (
     Block,
     Extent,
     decode_extents,
     encode_blocks,
     encode_extents,
 )
-from quorumlog.ports import Bucket
-from quorumlog.protocol._pb import backup_pb2 as pb
-from quorumlog.runtime.tasks import for_each
 from quorumlog.types import RaftGroupId
 
 LIST_OBJECTS: Final = 512

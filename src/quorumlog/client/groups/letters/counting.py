@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.logger import get_logger
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import sources_of
 from quorumlog.client.groups.letters.keeping import kept_starts
@@ -26,7 +27,6 @@ from quorumlog.protocol.group_letters import (
     tally_key,
 )
 from quorumlog.protocol.topic_id import first_group_of, is_newer
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -11,6 +11,8 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Final
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._shared.handlers.source import Runner
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
@@ -21,14 +23,12 @@ from quorumlog.client.groups.owned import Owned
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import ComparisonFailed, InvariantViolation, QuorumlogError
-from quorumlog.handlers.source import Runner
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_event
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import origin_in
 from quorumlog.protocol.job_headers import ORIGIN_VERSION
 from quorumlog.protocol.topic_id import first_group_of
-from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Container
 from contextlib import aclosing, suppress
 
+from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import GroupServices, position_key, sources_of
 from quorumlog.client.groups.letters.reading import (
@@ -21,7 +22,6 @@ from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed, PermissionDenied
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import (

@@ -6,6 +6,7 @@ it would process all records from there on again.
 
 from contextlib import aclosing, suppress
 
+from quorumlog._base.quoting import command_line
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.letters.reading import find_ranges, records_in
@@ -14,7 +15,6 @@ from quorumlog.errors import PermissionDenied, UnsafeChange
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import Marks, tally_in
-from quorumlog.quoting import command_line
 
 
 async def check_seek(

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Container, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.pacer import Pacer
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import GroupServices, sources_of
 from quorumlog.client.groups.models import DeadLetter
@@ -24,7 +25,6 @@ from quorumlog.protocol.group_letters import (
     tally_key,
 )
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
-from quorumlog.runtime.pacer import Pacer
 
 FETCH_BYTES: Final = 256 * 1024
 MAX_COPY_DISTANCE: Final = 100_000

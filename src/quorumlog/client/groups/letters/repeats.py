@@ -9,6 +9,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from typing import Final, NamedTuple
 
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import gather
+from quorumlog._base.scalars import datetime_of
 from quorumlog.client.consuming.fetch_calls import losses_in
 from quorumlog.client.groups.joining import GroupServices, sources_of
 from quorumlog.client.groups.letters.reading import (
@@ -32,9 +35,6 @@ from quorumlog.protocol.group_letters import (
 )
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import text_of
-from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import gather
-from quorumlog.scalars import datetime_of
 from quorumlog.types import Start
 
 _log = get_logger(__name__)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.groups.joining import can_join_again
 from quorumlog.client.groups.letters.counting import LetterCounter
 from quorumlog.client.groups.member import Member
@@ -23,7 +24,6 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_letters import OpenRound, Stamp, round_key
 from quorumlog.protocol.job_headers import COMMIT
-from quorumlog.runtime.tasks import gather
 
 _ROUND_LETTERS: Final = 100
 _ROUND_PARTITIONS: Final = 16

@@ -1,0 +1,1 @@
+"""What exists only for released programs, data and nodes."""

@@ -1,0 +1,1 @@
+"""Private engines and libraries that both programs and nodes use."""

@@ -1,0 +1,1 @@
+"""What only a node runs. Programs start one with ``quorumlog.Node`` or ``quorumlog.connect``."""

@@ -1,0 +1,73 @@
+"""The metrics of corruption and repairs, and the texts with which the status explains them."""
+
+from datetime import UTC, datetime
+from typing import Final
+
+from quorumlog._base.runtime.metrics import Samples
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.repair.damage import BUCKET, CHECKSUM, MEMORY, NO_COPY, Repair, describe
+from quorumlog.server.metadata.state import MetadataState, names_of
+from quorumlog.server.node.metrics import families as f
+from quorumlog.server.status.damage import name_of
+from quorumlog.types import NodeId
+
+_SHOWN_MS: Final = 3_600_000
+"""The status shows a repair for as long as the alert fires."""
+
+_SOURCES: Final = {MEMORY: "its memory", BUCKET: "object storage", CHECKSUM: "its checksum"}
+
+
+class DamageMetrics:
+    """Reads what the repairs of one node know. All calls are quick."""
+
+    def __init__(self, host: GroupHost, metadata: MetadataState) -> None:
+        self._host = host
+        self._metadata = metadata
+
+    def add(self, samples: Samples) -> None:
+        host, repairs = self._host, self._host.repairs
+        damaged = (each for found in repairs.damage().values() for each in found)
+        samples.set(f.CORRUPTIONS, host.counts.corruptions)
+        samples.set(f.DAMAGED_ONLY_COPIES, len(host.damaged_only_copies()))
+        samples.set(f.DAMAGED_BATCHES, sum(max(len(each.indexes), 1) for each in damaged))
+        samples.set(f.REPAIRED_BATCHES, repairs.counts.batches)
+        samples.set(f.REPAIRED_BYTES, repairs.counts.size_bytes)
+        samples.set(f.UNREADABLE_REPLICAS, len(repairs.unreadable()))
+
+    def only_copies(self) -> dict[str, str]:
+        """The way out for each damaged only copy, by the name of the partition."""
+        host = self._host
+        return {
+            name_of(self._metadata, group): host.repairs.way_out(host.replicas[group])
+            for group in host.damaged_only_copies()
+        }
+
+    def unreadable(self) -> dict[str, str]:
+        """The errors that no repair helps, by the name of the partition."""
+        errors = self._host.repairs.unreadable()
+        return {name_of(self._metadata, group): error for group, error in errors.items()}
+
+    def recent_repairs(self) -> list[str]:
+        """What the node has done in the last hour, the newest first. Each follows its name."""
+        since_ms = self._host.clock.wall_ms() - _SHOWN_MS
+        repairs = reversed(self._host.repairs.recent)
+        return [self._describe(each) for each in repairs if each.time_ms >= since_ms]
+
+    def _describe(self, repair: Repair) -> str:
+        what = "the header of a segment"
+        if repair.offsets:
+            what = describe(range(0), repair.offsets)
+        elif repair.batches:
+            what = f"a batch without records before offset {repair.offsets.start}"
+        what += f" of {name_of(self._metadata, repair.group)}"
+        at = datetime.fromtimestamp(repair.time_ms // 1000, UTC).isoformat()
+        sources = " and ".join(
+            _SOURCES.get(source) or names_of(self._metadata, [NodeId(source)])
+            for source in repair.sources
+            if source != NO_COPY
+        )
+        if NO_COPY not in repair.sources:
+            return f"has repaired {what}{f' from {sources}' if sources else ''} at {at}"
+        if sources:
+            return f"has repaired some of {what} from {sources} at {at}, and given up the rest"
+        return f"has given up {what} at {at}, because no copy was left"

@@ -1,0 +1,69 @@
+"""The garbage collector may run a program's finalizer in a handler thread between two calls. That
+thread has locks for which the event loop waits, so it must not wait for the event loop."""
+
+import logging
+import threading
+from contextlib import suppress
+
+import pytest
+
+import quorumlog
+from quorumlog._shared.handlers.dispatcher import Dispatcher
+from quorumlog._shared.handlers.strays import Strays
+
+
+@pytest.fixture
+def client():
+    with quorumlog.connect("memory:") as opened:
+        opened.create_topic("in")
+        opened.append_at("in", 0, 0, [b""] * 20)
+        yield opened
+
+
+@pytest.fixture(params=[(Dispatcher, "note_end"), (Strays, "_collect")], ids=["calls", "strays"])
+def work_with(request, client, monkeypatch):
+    """Works, and runs a finalizer once, where a handler thread has a lock."""
+    owner, name = request.param
+    original, due = getattr(owner, name), []
+
+    def collecting(*arguments):
+        if threading.current_thread().name == "quorumlog-handler":
+            with suppress(IndexError):
+                due.pop()()
+        original(*arguments)
+
+    def work(finalizer, handler=lambda _: None):
+        due.append(finalizer)
+        with client.consumer("in", follow=False) as consumer:
+            consumer.work(handler, concurrency=2)
+        assert not due
+
+    monkeypatch.setattr(owner, name, collecting)
+    return work
+
+
+def test_a_finalizer_is_refused_as_in_the_event_loop(client, work_with):
+    def finalize():
+        with pytest.raises(quorumlog.WrongContext):
+            producer.flush()
+
+    with client.producer("in") as producer:
+        work_with(finalize, lambda _: producer.flush())
+
+
+def test_the_log_line_of_a_finalizer_reaches_a_handler_that_uses_the_client(client, work_with):
+    has_flushed, log = threading.Event(), logging.getLogger("finalizer")
+
+    class Flushing(logging.Handler):
+        def emit(self, record):
+            assert threading.current_thread().name != "quorumlog-handler"
+            producer.flush()
+            has_flushed.set()
+
+    log.addHandler(handler := Flushing())
+    try:
+        with client.producer("in") as producer:
+            work_with(lambda: log.warning("unclosed"))
+            assert has_flushed.wait(60)
+    finally:
+        log.removeHandler(handler)
