@@ -11,6 +11,7 @@ from pathlib import Path
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _IMPORTS = (ast.Import, ast.ImportFrom)
 _DURATION = re.compile(r"^(@|pytestmark = )pytest\.mark\.(cluster|long|slow)$", re.MULTILINE)
+_WING = re.compile(r"(?<=\bquorumlog\.)(server|_shared|_base)\.")
 _parse = cache(ast.parse)  # many files are the same in several releases
 
 
@@ -63,10 +64,12 @@ class Definition:
     @cached_property
     def code(self) -> str:
         """Equal for definitions that do the same. It ignores layout, comments, docstrings, the
-        module of an imported name, and the name and duration marker of a test."""
+        module of an imported name, the wing in a path, and the name and duration marker of a test.
+        """
         if self.imported:
             return f"{self.imported.rpartition('.')[2]} as {self.names[0]}"
         text = _DURATION.sub("", "\n".join(self.module.lines[_lines_of(self.node)]))
+        text = _WING.sub("", text)
         return _normalized(text.replace(self.names[0], "test", 1) if self.is_test else text)
 
     @cached_property

@@ -13,7 +13,6 @@ _PRODUCT: Final = ("src", "api", "log", "replication", "discovery")
 
 SHARED: Final = (
     "conftest",
-    "arrow.conftest",
     "coordination.conftest",
     "projections.conftest",
     "sim.clock",
@@ -43,11 +42,14 @@ SHARED: Final = (
 """These modules start nodes, servers and event loops, or carry calls to them. They change with the
 internals, so all releases get the present ones."""
 
+MOVED: Final = {"arrow.conftest": "_shared.arrow.conftest"}
+"""Further shared modules, which the release has under another name."""
+
 
 def shared_files() -> dict[str, Path]:
     """Return the files of ``SHARED`` and of the plugins, and all that they import."""
     files = python_files(ROOT / "tests")
-    names = [*SHARED, "compatibility.checks"]
+    names = [*SHARED, *MOVED.values(), "compatibility.checks"]
     names += [
         name
         for name, path in files.items()
@@ -57,7 +59,7 @@ def shared_files() -> dict[str, Path]:
         for definition in Module(name, files[name]).definitions:
             imported = {split_path(path, files)[0] for path in definition.references.imports}
             names += imported - {"", *names}
-    return {name: files[name] for name in names}
+    return {name: files[MOVED.get(name, name)] for name in (*names, *MOVED)}
 
 
 def edit(tree: Path, edits: list[tuple[str, dict[str, str]]]) -> None:
@@ -78,7 +80,9 @@ def convert(tree: Path, shared: dict[str, Path]) -> None:
     (ROOT / ".cache").mkdir(exist_ok=True)
     for name in (*_PRODUCT, ".cache", ".venv"):
         (tree / name).symlink_to(ROOT / name)
-    for file in (ROOT / "pyproject.toml", *shared.values()):
-        target = tree / file.relative_to(ROOT)
+    shutil.copy(ROOT / "pyproject.toml", tree)
+    for name, file in shared.items():
+        stem = tree.joinpath("tests", *name.split("."))
+        target = stem / file.name if file.name == "__init__.py" else stem.with_suffix(".py")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(file, target)
