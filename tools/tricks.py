@@ -33,22 +33,22 @@ _EAGER: Final = "asyncio to start a task (see runtime/tasks.py)"
 
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {
-        "eventstore/aggregates/retry_check.py": _RETRIES,
-        "client/consuming/handling.py": _LOOPS,
+        "_released/retry_check.py": _RETRIES,
+        "_released/loop_guess.py": _LOOPS,
         "_base/signal_handlers.py": _SIGNALS,
         "_base/program_warnings.py": "a warning names the program's line, and its own arguments",
         "server/node/loop_watch.py": "logs where a node's event loop is blocked",
         "tracing/spans.py": "formats a traceback without source lines and messages",
     },
     "bytecode": {
-        "eventstore/aggregates/retry_check.py": _RETRIES,
-        "client/consuming/handling.py": _LOOPS,
+        "_released/retry_check.py": _RETRIES,
+        "_released/loop_guess.py": _LOOPS,
         "_base/signal_handlers.py": _SIGNALS,
-        "eventstore/aggregates/dynamic_code.py": _SNAPSHOTS,
+        "_released/dynamic_code.py": _SNAPSHOTS,
         "eventstore/aggregates/fingerprint.py": _SNAPSHOTS,
     },
     "heap scans": {
-        "eventstore/aggregates/retry_check.py": _RETRIES,
+        "_released/retry_check.py": _RETRIES,
         "_shared/net/grpc_use.py": "a fork must collect closed channels first, and keep others",
         "testing/fork_server.py": _FORK_SERVER,
     },

@@ -13,7 +13,7 @@ from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run
 
 def open_sqlite(path: str) -> KeyStore:
     # Imported here, because only a conversion needs SQLite.
-    from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+    from quorumlog._released.sqlite_store import SqliteKeyStore
 
     return SqliteKeyStore(path)
 
@@ -24,7 +24,7 @@ def new_index(
     """The index for a result of :meth:`IndexFiles.open`. It is not open yet."""
     if not isinstance(store, Conversion):
         return KeyIndex(log, store, older)
-    from quorumlog.log.key_index.conversion import ConvertingIndex
+    from quorumlog._released.index_conversion import ConvertingIndex
 
     return ConvertingIndex(log, store, older)
 

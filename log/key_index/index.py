@@ -128,7 +128,7 @@ class KeyIndex:
         discards: increases before the store is cleared.
         missed_through: the store was closed while the log got the batches through this index. They
             have to pass :func:`check_not_compacted` before they are used together with it.
-        successor: the index that will replace this one (``conversion.py``), or None. The owner
+        successor: the index that will replace this one in a conversion, or None. The owner
             passes it the batches of ``older`` too.
     """
 

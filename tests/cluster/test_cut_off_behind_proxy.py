@@ -15,8 +15,8 @@ import pytest
 
 from quorumlog import AsyncClient
 from quorumlog._base.runtime.tasks import together
+from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog._shared.net.grpc_stubs import stubs_of
 from quorumlog.api.serving.cut_off import CLOSE_AFTER_S
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2

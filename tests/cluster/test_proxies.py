@@ -11,8 +11,8 @@ import pytest
 
 from quorumlog import AsyncClient, Tls
 from quorumlog._base.runtime.tasks import together
+from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog._shared.net.grpc_stubs import stubs_of
 from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster

@@ -13,8 +13,8 @@ import grpc
 import pytest
 
 from quorumlog import Tls
+from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
-from quorumlog._shared.net.grpc_stubs import stubs_of
 from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster

@@ -317,7 +317,7 @@ django.setup()
 with quorumlog.open_event_store(None) as store:
     totals = store.aggregates(int, lambda total, event: total + event.data["amount"], version=1)
     total = int(Client().post("/", {"amount": 5, "overtaken": 0}).content)
-    assert "quorumlog.eventstore.aggregates.retry_check" not in sys.modules
+    assert "quorumlog._released.retry_check" not in sys.modules
     for url in ["/", "/?pass"] * 50:
         total = int(Client().post(url, {"amount": 5, "overtaken": total + 1}).content)
     assert [each.data["amount"] for each in store.load("a") if each.type != "other"] == [5] * 101

@@ -14,8 +14,8 @@ from google.protobuf.descriptor import Descriptor, MethodDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
+from quorumlog._released.older_nodes import CHECKED_SERVICES, FIELDS, release_of_call
 from quorumlog.api.serving.unknown_fields import FIRST_HINT
-from quorumlog.client.routing.older_nodes import CHECKED_SERVICES, FIELDS, release_of_call
 from quorumlog.protocol import group_keys as keys
 from upgrade.release import RELEASES, source_of
 
@@ -118,7 +118,7 @@ _WHAT_TO_DO = """
 A node of release {release} would ignore {name} in {method}. Choose one:
 - The result is still correct, or the field is only sent at a feature level that has no such node:
   add it to HARMLESS in this file, with the reason.
-- It is in a call of Admin or Permissions: add it to FIELDS in client/older_nodes.py. The client
+- It is in a call of Admin or Permissions: add it to FIELDS in _released/older_nodes.py. The client
   then raises NodeTooOld instead of sending it to such a node.
 - Otherwise send it with a new method, as SetFencedCheckpoint does, and add it to HARMLESS.
 """
@@ -201,7 +201,7 @@ def test_the_client_knows_which_calls_a_release_lacks(release):
         if method.startswith("/quorumlog.") and not method.startswith(_NOT_FOR_THE_CLIENT):
             added = release_of_call(method)
             assert (added <= release) == (method in _methods(release)), (
-                f"give {method} its release in client/routing/older_nodes.py"
+                f"give {method} its release in _released/older_nodes.py"
             )
 
 

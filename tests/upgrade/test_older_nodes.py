@@ -12,9 +12,9 @@ from quorumlog import (
     RecordData,
     TopicConfig,
 )
+from quorumlog._released import older_nodes
 from quorumlog.cli.main import run
 from quorumlog.client.consuming import topic_finder
-from quorumlog.client.routing import older_nodes
 from quorumlog.client.routing.one_cluster import OneCluster
 from quorumlog.eventstore import NewEvent
 from upgrade.release import (

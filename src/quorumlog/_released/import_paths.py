@@ -69,6 +69,14 @@ MOVED: Final = {
     "log.recovery": "log.opening.recovery",
     "node.backup": "backups",
     "node.log_import": "backups.log_import",
+    "client.consuming.handling": "_released.loop_guess",
+    "client.routing.older_nodes": "_released.older_nodes",
+    "eventstore.aggregates.dynamic_code": "_released.dynamic_code",
+    "eventstore.aggregates.retry_check": "_released.retry_check",
+    "log.key_index.conversion": "_released.index_conversion",
+    "log.key_index.sqlite_store": "_released.sqlite_store",
+    "net.grpc_stubs": "_released.grpc_stubs",
+    "runtime.former_names": "_released.former_names",
     "access": "server.access",
     "admin": "server.admin",
     "arrow": "_shared.arrow",
@@ -136,7 +144,7 @@ class MovedModules:
     def exec_module(self, module: ModuleType) -> None:
         if module.__name__ in STUBS:
             messages = import_module(module.__name__.removesuffix("_grpc"))
-            stubs = import_module("quorumlog._shared.net.grpc_stubs").stubs_of(messages.DESCRIPTOR)
+            stubs = import_module("quorumlog._released.grpc_stubs").stubs_of(messages.DESCRIPTOR)
             vars(module).update(stubs)
             return
         present = import_module(_present_name(module.__name__))

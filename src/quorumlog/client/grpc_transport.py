@@ -16,6 +16,13 @@ from quorumlog._base.runtime.calling_thread import is_loop_thread
 from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog._base.runtime.tasks import is_being_cancelled, start_task
 from quorumlog._base.runtime.threads import to_thread
+from quorumlog._released.older_nodes import (
+    CHECKED_SERVICES,
+    has_new_default,
+    lacks_call,
+    need_of,
+    without_new_default,
+)
 from quorumlog._shared.net.channels import (
     CLIENT_OPTIONS,
     CONNECT_TIMEOUT_S,
@@ -40,13 +47,6 @@ from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog._shared.net.tls.settings import Tls
 from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.routing.kept_streams import STREAMS
-from quorumlog.client.routing.older_nodes import (
-    CHECKED_SERVICES,
-    has_new_default,
-    lacks_call,
-    need_of,
-    without_new_default,
-)
 from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
     Closed,

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime.affinity import check_running
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.tasks import Tasks
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.metrics import Recorder

@@ -18,8 +18,8 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog._base.runtime import callables
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.logger import get_logger
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import (
     Closed,

@@ -6,7 +6,7 @@ from typing import Generic
 
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values

@@ -13,8 +13,8 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.scalars import as_bytes
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V

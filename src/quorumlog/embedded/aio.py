@@ -40,11 +40,11 @@ from quorumlog._base.runtime.affinity import Affinity
 from quorumlog._base.runtime.byte_semaphore import ByteSemaphore
 from quorumlog._base.runtime.checks import many_records
 from quorumlog._base.runtime.complete_reads import complete_items, complete_read
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog._base.runtime.tasks import shielded, start_task
 from quorumlog._base.runtime.threads import to_thread
 from quorumlog._base.scalars import argument, time_in_ms
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts

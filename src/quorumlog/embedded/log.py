@@ -17,10 +17,10 @@ from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.checks import many_records
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.system import PathArgument
 from quorumlog._base.scalars import argument, as_bytes, time_in_ms, whole
 from quorumlog._base.signal_handlers import close_safely
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.embedded.background import (
     Cleaning,
     MaintenanceThread,

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get
 
 from quorumlog._base.read_back import Misfit, cause_of, check_read_back, unequal_sequence
 from quorumlog._base.runtime import callables
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.scalars import builtin
 from quorumlog._base.signal_handlers import reraise_interruption
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,

@@ -22,8 +22,8 @@ import msgpack
 
 from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge

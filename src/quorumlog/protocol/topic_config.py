@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.scalars import convert_fields
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog import Client
-from quorumlog.client.routing.older_nodes import lacks_call
+from quorumlog._released.older_nodes import lacks_call
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     InvalidArgument,

@@ -12,8 +12,8 @@ import pytest
 
 import quorumlog
 from quorumlog import QuorumlogError
-from quorumlog.client.consuming import handling
-from quorumlog.client.consuming.handling import Handling
+from quorumlog._released import loop_guess
+from quorumlog._released.loop_guess import Handling
 from sim.mutant import Mutant
 from support.waiting import wait_for
 
@@ -137,8 +137,8 @@ def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
 
 
 def test_with_unknown_bytecode_a_close_does_not_commit_the_last_record(client, monkeypatch):
-    monkeypatch.setattr(handling, "opname", ["UNKNOWN"] * 256)
-    monkeypatch.setattr(handling, "_sees_loops", handling._sees_loops.__wrapped__)
+    monkeypatch.setattr(loop_guess, "opname", ["UNKNOWN"] * 256)
+    monkeypatch.setattr(loop_guess, "_sees_loops", loop_guess._sees_loops.__wrapped__)
     with pytest.warns(DeprecationWarning, match="not finished"):
         catches(client.consumer("in", group="g"))
     assert committed(client) == 3

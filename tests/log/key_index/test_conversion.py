@@ -9,11 +9,11 @@ import pytest
 
 import quorumlog
 from quorumlog import Compaction, DiskFull
+from quorumlog._released.sqlite_store import SqliteKeyStore
 from quorumlog.embedded import keyed, opening
 from quorumlog.eventstore import EventStore, NewEvent, Query
 from quorumlog.log.key_index import index as index_module
 from quorumlog.log.key_index.runs.store import RunKeyStore
-from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from support.waiting import wait_for
 
 AT_ONCE = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0)

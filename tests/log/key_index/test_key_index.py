@@ -13,6 +13,7 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, PRESENT, Appended, Compaction, RecordData, VersionedRecord
+from quorumlog._released.sqlite_store import SqliteKeyStore
 from quorumlog.embedded import EmbeddedLog
 from quorumlog.errors import (
     ConditionFailed,
@@ -29,7 +30,6 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.loops import key_index
 from quorumlog.log.format.records import check_records, encode_body, encode_record, encode_versions
-from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.store import (
     Changes,
     Covered,

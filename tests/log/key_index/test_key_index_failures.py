@@ -8,8 +8,8 @@ import pytest
 
 import quorumlog
 from quorumlog import RecordData, StorageError
+from quorumlog._released.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.runs.store import RunKeyStore
-from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.store import Changes, Covered, Entry
 from quorumlog.testing import Cluster
 from support.key_indexes import contents_of, discard, opened

@@ -17,6 +17,7 @@ from typing import Any, Generic, Self, overload
 from quorumlog._base import lazy
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.checks import number_of_seconds
+from quorumlog._released.loop_guess import UNFINISHED, Ending, Handling
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -25,7 +26,6 @@ from quorumlog._shared.handlers.defaults import (
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.consuming.record_source import (
     ArrowStream,

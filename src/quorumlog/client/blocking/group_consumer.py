@@ -18,9 +18,9 @@ from typing import Any, Self
 from quorumlog._base import lazy
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._released.loop_guess import Ending
 from quorumlog.client.blocking.consumer import SyncRecordSource, _seconds
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
-from quorumlog.client.consuming.handling import Ending
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.consumer import (
     DEFAULT_MAX_RECORDS,

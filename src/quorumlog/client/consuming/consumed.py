@@ -24,7 +24,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.handling import Handling
+    from quorumlog._released.loop_guess import Handling
     from quorumlog.log.format.page import Page
     from quorumlog.log.format.record_columns import RecordColumns
 

@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from quorumlog._base.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
+from quorumlog._released.loop_guess import Handling
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     SharedRecords,
@@ -16,7 +17,6 @@ from quorumlog.client.consuming.consumed import (
     decoded_or_error,
     versions_for,
 )
-from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, ProtocolError

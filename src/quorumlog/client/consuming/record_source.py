@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, overload
 from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._released.former_names import KeepsFormerNames
+from quorumlog._released.loop_guess import Handling
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -26,7 +27,6 @@ from quorumlog._shared.handlers.defaults import (
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.consuming.call_forms import by_name
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor
 from quorumlog.client.consuming.stream_progress import Place

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._base.runtime.tasks import Tasks, after_failure
+from quorumlog._released.loop_guess import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.record_pages import PagePart, RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, in_time
 from quorumlog.client.consuming.wakeup import Wakeup

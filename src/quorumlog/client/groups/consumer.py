@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.signal_handlers import reraise_interruption
+from quorumlog._released.loop_guess import Ending, Handling
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
-from quorumlog.client.consuming.handling import Ending, Handling
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_source import RecordSource
 from quorumlog.client.consuming.rotation import FILL_RECORDS

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
 from quorumlog._base.runtime import checks
-from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.defaults import DEFAULT_RETRY_DELAY_S
 from quorumlog._shared.handlers.failures import Rejection
 from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs

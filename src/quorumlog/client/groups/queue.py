@@ -15,10 +15,10 @@ from functools import partial
 from typing import Generic, Self
 
 from quorumlog._base.runtime import callables, checks
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.runtime.tasks import Tasks, after_failure
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.activity import WatchedExecutors
 from quorumlog._shared.handlers.coroutines import awaiting
 from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S

@@ -31,9 +31,9 @@ from typing import Any, Final, Generic, Protocol
 
 from quorumlog._base.runtime.affinity import forks
 from quorumlog._base.runtime.checks import many_records, time_limit, whole_number
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.scalars import argument, as_bytes
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.outputs import HandlerOutputs, Output, current_outputs
 from quorumlog._shared.handlers.strays import Target
 from quorumlog.client.client_state import checked_token

@@ -13,7 +13,7 @@ from typing import Any, Generic, Self, TypeVar
 from quorumlog._base.runtime import callables
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
 from quorumlog.coordination.leases import AsyncLease

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Generic, Self
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog._base.runtime.former_names import KeepsFormerNames
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import HasId
 from quorumlog.coordination.blocking.locking import Locks
 from quorumlog.coordination.blocking.locks import Lease, kept

@@ -10,6 +10,5 @@ command need not fold all events again. In reading order:
 - ``snapshots.py`` defines a snapshot. ``cache.py`` keeps snapshots in memory, and ``files.py`` on
   disk.
 - ``state_codec.py`` encodes a state, and ``fingerprint.py`` notices that the code has changed.
-  ``dynamic_code.py`` tells where it cannot.
 - ``calls.py`` lets threads and asyncio share this code.
 """

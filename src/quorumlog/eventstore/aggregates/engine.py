@@ -225,7 +225,7 @@ class Engine(Generic[S]):
     ) -> _Decision:
         """Decide on the present state. The decision has ``conflict`` as its error if ``earlier``
         has consumed an input."""
-        from quorumlog.eventstore.aggregates.retry_check import RetryCheck
+        from quorumlog._released.retry_check import RetryCheck
 
         def probe() -> list[object] | Exception:
             return self._outcome(self._decide(command, inputs, earlier.base))

@@ -30,7 +30,7 @@ from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleTy
 from typing import Any, Final, NamedTuple, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
-from quorumlog.eventstore.aggregates.dynamic_code import dynamic_steps
+from quorumlog._released.dynamic_code import dynamic_steps
 
 _CONSTANTS: Final = (NoneType, Number, str, bytes, date, time, timedelta, UUID, Pattern, range)
 _COMMON_CONSTANTS: Final = frozenset((NoneType, bool, int, str, bytes))

@@ -1,7 +1,7 @@
 """Gives each attempt of a command the same arguments, although a decision may consume them.
 
 Only the arguments count, and the items of those that are plain lists, tuples or dicts. After a
-conflict, ``retry_check.py`` looks for other inputs that the decision has consumed.
+conflict, ``_released/retry_check.py`` looks for other inputs that the decision has consumed.
 """
 
 import operator

@@ -44,7 +44,7 @@ from quorumlog.server.control.key_indexes import FileKeyStores
 from quorumlog.types import Buffer, RaftGroupId
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+    from quorumlog._released.sqlite_store import SqliteKeyStore
 
 _PART_OF_LIMIT: Final = 4
 """The files of all directories together may use the limit of the process divided by this."""
@@ -528,7 +528,7 @@ class _Index:
 
     def __init__(self, disk: ExclusiveDisk, path: str) -> None:
         # Imported here, because only a conversion needs SQLite.
-        from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+        from quorumlog._released.sqlite_store import SqliteKeyStore
 
         self._disk = disk
         self._is_open = False

@@ -9,6 +9,7 @@ file descriptor, and would delay heartbeats.
 # ruff: noqa: F401
 import google.protobuf.json_format
 
+import quorumlog._released.index_conversion
 import quorumlog._shared.permissions.passwords
 import quorumlog._shared.tables.restoring
 import quorumlog.api.admin.cluster_status
@@ -35,7 +36,6 @@ import quorumlog.log.cleaning.compaction
 import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
 import quorumlog.log.holes.flipped_bits
-import quorumlog.log.key_index.conversion
 import quorumlog.log.key_index.runs.store
 import quorumlog.log.positions.reader
 import quorumlog.protocol.deleted_events

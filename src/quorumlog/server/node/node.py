@@ -44,7 +44,6 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 import quorumlog
 from quorumlog._base.ports import Disk, Executor, Member
 from quorumlog._base.runtime.budgets import Budgets
-from quorumlog._base.runtime.former_names import KeepsFormerNames
 from quorumlog._base.runtime.intake import Intake
 from quorumlog._base.runtime.logger import get_logger, set_level
 from quorumlog._base.runtime.pinned_disk import PinnedDisk
@@ -55,6 +54,7 @@ from quorumlog._base.runtime.system import (
 )
 from quorumlog._base.runtime.tasks import as_future, gather, start_task
 from quorumlog._base.scalars import argument
+from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.net.addresses import parse_address
 from quorumlog._shared.net.http_server.messages import HttpLimits
 from quorumlog._shared.net.tcp_streams.listener import StreamListener

@@ -29,7 +29,7 @@ from quorumlog.types import Index, Offset
 
 T = TypeVar("T")
 
-_log = get_logger(__name__)
+_log = get_logger("quorumlog.log.key_index.conversion")  # the released name
 
 
 class ConvertingIndex(KeyIndex):
