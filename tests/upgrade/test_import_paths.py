@@ -2,6 +2,8 @@
 
 import pickle
 import pkgutil
+import socket
+import subprocess
 import sys
 from importlib import import_module
 from importlib.machinery import PathFinder
@@ -40,6 +42,23 @@ def test_an_old_package_has_the_names_that_it_had():
 def test_a_pickle_finds_its_class_under_the_old_path():
     found = pickle.loads(b"cquorumlog.broker.metadata.model\nClusterSettings\n.")
     assert found is import_module("quorumlog.metadata.model").ClusterSettings
+
+
+def test_a_running_node_of_an_earlier_release_can_start_a_worker():
+    own, theirs = socket.socketpair()
+    own.close()  # so the worker exits at once, as after the end of its supervisor
+    with theirs:
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "quorumlog.node.workers.worker",
+            f"{theirs.fileno()}",
+        ]
+        ended = subprocess.run(
+            command, pass_fds=[theirs.fileno()], capture_output=True, check=False
+        )
+    assert (ended.returncode, ended.stderr) == (1, b"")
 
 
 def test_python_looks_for_files_before_it_asks_for_moved_modules():
