@@ -1,4 +1,4 @@
-"""The tables: on the terminal and in docs/benchmarks.md."""
+"""The tables: on the terminal and in the pages."""
 
 import os
 import platform
@@ -20,6 +20,9 @@ from quorumlog import __version__
 from quorumlog.log.format import loops
 
 PAGE: Final = Path("docs/benchmarks.md")
+PLACES_IN_PAGE: Final = ("peers", "steady", "records", "mixed", "busy", "directory")
+FURTHER_PAGE: Final = Path("bench/RESULTS.md")
+"""It has the tables that ``PAGE`` has no place for."""
 _PAGES_OF_DETAILS: Final = {
     "peers": "bench/peers/RESULTS.md",
     "mixed": "bench/mixed/RESULTS.md",
@@ -120,26 +123,27 @@ def replace_text(path: Path, text: str) -> None:
     new.replace(path)
 
 
-def publish(part: str, report: Report, page: Path = PAGE) -> None:
-    """Put ``report`` in the place of the one of ``part`` in ``page``.
+def publish(place: str, report: Report, root: Path = Path()) -> None:
+    """Put ``report`` between the markers of ``place``, in the pages of the repository ``root``.
 
-    Its plot is written beside the page, as ``PART.svg``, and its details into their own page.
-    If the README quotes the part, its table is written again.
+    Its plot is written beside the page, as ``PLACE.svg``, and its details into their own page.
+    If the README quotes the place, its table is written again.
 
     Raises:
         ValueError: the markers of a place are missing. Nothing was written.
     """
+    page = root / (PAGE if place in PLACES_IN_PAGE else FURTHER_PAGE)
     texts = {}
     text = report.text
     if report.plot:
-        texts[page.with_name(f"{part}.svg")] = report.plot
-        text += f"\n![The figures of the table as bars]({part}.svg)\n"
-    texts[page] = _with_part(page, part, text)
+        texts[page.with_name(f"{place}.svg")] = report.plot
+        text += f"\n![The figures of the table as bars]({place}.svg)\n"
+    texts[page] = _with_part(page, place, text)
     if report.details:
-        results = page.parents[1] / _PAGES_OF_DETAILS[part]
-        texts[results] = _with_part(results, part, report.details)
-    if part in QUOTED_PARTS:
-        readme = page.parent.with_name("README.md")
+        results = root / _PAGES_OF_DETAILS[place]
+        texts[results] = _with_part(results, place, report.details)
+    if place in QUOTED_PARTS:
+        readme = root / "README.md"
         texts[readme] = _with_part(readme, "summary", summary(texts[page]))
     for path, content in texts.items():
         path.write_text(content, encoding="utf-8")

@@ -207,7 +207,7 @@ def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, result
     quoted = section_of(tmp_path / "README.md", "summary")
     assert "2,000/s, 1 partition | 300 MiB | **200 MiB** | 100 MiB |" in quoted
     assert "2,000/s, 100 partitions | not carried: 4,320/s | failed |  |" in quoted
-    table = section_of(tmp_path / "docs/benchmarks.md", "tools")
+    table = section_of(tmp_path / "bench/RESULTS.md", "tools")
     assert "| 1 KiB, the tools' defaults | Kafka | 9 | 200/s | 1,000/s |" in table
 
 

@@ -50,7 +50,7 @@ def test_the_busy_store_reaches_the_readme_with_all_its_peers(tmp_path):
     if not find_postgresql():
         pytest.skip("needs PostgreSQL")
     report = PARTS["busy"](tmp_path, Scale(repeats=2, factor=0.005))
-    publish("busy", report, copy_pages(tmp_path) / "docs/benchmarks.md")
+    publish("busy", report, copy_pages(tmp_path))
     quoted = first_table(section_of(tmp_path / "README.md", "summary").partition("[busy")[2])
     systems = [row["commands on 1,000 events"].split()[0].rstrip(",") for row in quoted]
     assert systems == [*["quorumlog"] * 3, "PostgreSQL", "UmaDB", "SQLite"]
@@ -73,7 +73,7 @@ def test_the_capacity_of_a_cluster_is_its_cores_divided_by_the_time_in_clear_tex
     report = capacity.report_of(
         {capacity.Work("write", "t", producers=1): runs, capacity.Work("read", "t"): runs}, QUICK
     )
-    publish("capacity", report, copy_pages(tmp_path) / "docs/benchmarks.md")
+    publish("capacity", report, copy_pages(tmp_path))
     assert "| write | 1,300 µs | 2.00 x |" in report.text
     calculated = first_table(section_of(tmp_path / "docs/operations/capacity.md", "capacity"))
     assert calculated[0] == {"nodes x workers": "3 x 1", "write": "2,300/s"}

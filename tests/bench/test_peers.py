@@ -394,7 +394,7 @@ def pages(tmp_path):
 def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
     pages, comparison, page, right, wrong
 ):
-    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    publish("peers", report_of(comparison), pages)
     check_readme(pages)
     (pages / page).write_text((pages / page).read_text().replace(right, wrong))
     with pytest.raises(AssertionError):
@@ -404,14 +404,14 @@ def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
 def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comparison):
     comparison.figures[Variant("quorumlog")][steps.SINGLE_P99] = [200] * 3
     comparison.figures[Variant("Kafka")][steps.SINGLE_P99] = [100] * 3
-    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    publish("peers", report_of(comparison), pages)
     assert "Kafka has fewer slow writes and " in (pages / "README.md").read_text()
 
 
 def test_the_readme_has_etcd_where_it_leads(pages, comparison):
     comparison.versions["etcd"] = "3.4"
     comparison.figures[Variant("etcd")] = {steps.OUTAGE: [0.3] * 3}
-    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    publish("peers", report_of(comparison), pages)
     check_readme(pages)
     assert "etcd replaces a killed leader sooner." in (pages / "README.md").read_text()
 

@@ -16,7 +16,7 @@ from bench.figures import (
     median_ratio,
     percentile,
 )
-from bench.report import PAGE, Report, publish, render
+from bench.report import FURTHER_PAGE, PAGE, PLACES_IN_PAGE, Report, publish, render
 from support.benchmark_pages import ROOT, copy_pages, section_of
 
 
@@ -57,19 +57,19 @@ def test_the_ratio_is_the_median_of_the_ratios_of_the_rounds() -> None:
 
 
 def test_the_table_of_a_part_replaces_only_its_own(tmp_path: Path) -> None:
-    page = tmp_path / "benchmarks.md"
+    page = copy_pages(tmp_path) / FURTHER_PAGE
     other = "<!-- other -->\nkept\n<!-- end of other -->\n"
     page.write_text(f"{other}<!-- part -->\nold\n<!-- end of part -->\nafter\n")
     table = render([Figure("what", "how", "much", "of that")], QUICK).text
-    publish("part", Report(table), page)
+    publish("part", Report(table), tmp_path)
     assert page.read_text() == f"{other}<!-- part -->\n{table}<!-- end of part -->\nafter\n"
 
 
 def test_a_plot_is_written_beside_the_page_that_shows_it(tmp_path: Path) -> None:
-    page = tmp_path / "benchmarks.md"
+    page = copy_pages(tmp_path) / FURTHER_PAGE
     page.write_text("<!-- part -->\n<!-- end of part -->\n")
-    publish("part", Report("table\n", plot="<svg/>"), page)
-    assert (tmp_path / "part.svg").read_text() == "<svg/>"
+    publish("part", Report("table\n", plot="<svg/>"), tmp_path)
+    assert page.with_name("part.svg").read_text() == "<svg/>"
     assert "table\n\n![The figures of the table as bars](part.svg)\n<!--" in page.read_text()
 
 
@@ -103,20 +103,20 @@ def test_settings_are_not_repeated_and_empty_columns_are_left_out() -> None:
 
 
 def test_without_markers_nothing_is_written(tmp_path: Path) -> None:
-    page = tmp_path / "benchmarks.md"
+    page = copy_pages(tmp_path) / FURTHER_PAGE
     page.write_text("no markers\n")
     with pytest.raises(ValueError, match="markers"):
-        publish("part", Report("table\n"), page)
+        publish("part", Report("table\n"), tmp_path)
     assert page.read_text() == "no markers\n"
 
 
-def test_the_page_has_a_place_for_each_published_part_and_no_other() -> None:
-    page = (ROOT / PAGE).read_text()
-    assert set(re.findall(r"<!-- end of (\w+) -->", page)) == {
-        *parts.PUBLISHED,
-        "steady",
-        "tools",
-    } - {"loads"}
+def test_the_pages_have_one_place_for_each_published_part_and_no_other() -> None:
+    main, further = (
+        re.findall(r"<!-- end of (\w+) -->", (ROOT / page).read_text())
+        for page in (PAGE, FURTHER_PAGE)
+    )
+    assert tuple(main) == PLACES_IN_PAGE
+    assert sorted(main + further) == sorted({*parts.PUBLISHED, "steady", "tools"} - {"loads"})
 
 
 @pytest.mark.parametrize("has_failures", [False, True])
@@ -129,7 +129,7 @@ def test_a_part_publishes_what_it_has_and_its_status_tells_of_failures(
     with pytest.raises(SystemExit) as ended:
         parts.run_part("loads", QUICK, publishes=True)
     assert ended.value.code == has_failures
-    assert [section_of(PAGE, place) for place in reports] == ["some\n", "all\n"]
+    assert [section_of(FURTHER_PAGE, place) for place in reports] == ["some\n", "all\n"]
 
 
 @pytest.mark.slow
@@ -137,4 +137,4 @@ def test_a_part_that_crashes_does_not_stop_the_next(tmp_path, monkeypatch, capfd
     monkeypatch.chdir(copy_pages(tmp_path))
     assert run_parts(["unknown", "log"], Scale(repeats=1, factor=0.001), publishes=True) == 1
     assert re.search(r"unknown FAILED after \d+ s; log took \d+ s", capfd.readouterr().err)
-    assert "One run." in section_of(PAGE, "log")
+    assert "One run." in section_of(FURTHER_PAGE, "log")

@@ -13,6 +13,7 @@ PAGES = [
     *sorted(ROOT.glob("*.md")),
     ROOT / "examples" / "orders" / "README.md",
     *sorted(ROOT.glob("*/README.md")),
+    *sorted((ROOT / "bench").rglob("RESULTS.md")),
     *sorted((ROOT / "src").rglob("README.md")),
     *sorted(DOCS.rglob("*.md")),
 ]

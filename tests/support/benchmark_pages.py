@@ -1,4 +1,4 @@
-"""Reads the tables that the benchmarks write into the README and docs/benchmarks.md."""
+"""Reads the tables that the benchmarks write into the README and the other pages."""
 
 import re
 from pathlib import Path
@@ -12,6 +12,7 @@ def copy_pages(directory):
         "README.md",
         "docs/benchmarks.md",
         "docs/operations/capacity.md",
+        "bench/RESULTS.md",
         "bench/peers/RESULTS.md",
     ):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
