@@ -114,7 +114,7 @@ _STAY_OPEN: Final = (
     "embedded-store/*/dropped",
     "embedded-tables/asyncio/dropped",
 )
-"""A program has to close these (docs/guides/processes.md), so they run only with ``--all``."""
+"""A program has to close these (see the README of ``client``), so they run only with ``--all``."""
 
 
 def _matches(case: str, patterns: Iterable[str]) -> bool:

@@ -3,6 +3,10 @@
 ``hooks`` has the calls that the rest of quorumlog makes, which do nothing by default. ``enable``
 replaces them by those of ``spans``. ``contexts`` writes and reads the headers of records. Only the
 last two import OpenTelemetry.
+
+Beyond the conventions, spans have the attribute ``messaging.quorumlog.offset``, and for jobs
+``messaging.quorumlog.attempt``. A span links to at most 128 senders. The header ``traceparent``
+counts as 66 bytes of ``max_record_bytes``.
 """
 
 from contextlib import AbstractContextManager
