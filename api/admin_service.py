@@ -40,8 +40,8 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.admin.metadata_commands import catch_up
 from quorumlog.server.admin.topics import TopicAdmin
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata.growth import count_active
 from quorumlog.server.metadata.model import NodeInfo, Topic
 from quorumlog.server.metadata.state import MetadataState
@@ -78,7 +78,7 @@ class AdminService:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: AdminBroker,
         limits: Limits,
         topics: TopicAdmin,
         transactions: "Callable[[], NodeTransactions]",

@@ -28,8 +28,11 @@ from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.server.access.callers import Caller
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.restored_topics import activate_topic, stage_topic
-from quorumlog.server.broker.backups.object_reading import UNREADABLE
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.backups.object_reading import UNREADABLE, ObjectReading
+from quorumlog.server.broker.backups.reading import LogReading
+from quorumlog.server.broker.backups.staging import Staging
+from quorumlog.server.broker.response_memory import ResponseMemory
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.description import describe
@@ -75,8 +78,19 @@ class BackupService:
     """The handlers of the Backups service. They check and convert requests for
     ``broker/backups/``."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(
+        self,
+        broker: StatusBroker,
+        memory: ResponseMemory,
+        logs: LogReading,
+        objects: ObjectReading,
+        staging: Staging,
+    ) -> None:
         self._broker = broker
+        self._memory = memory
+        self._logs = logs
+        self._objects = objects
+        self._staging = staging
 
     async def DescribeCluster(
         self, request: pb.DescribeClusterRequest, caller: Caller
@@ -90,7 +104,7 @@ class BackupService:
             cluster_id=broker.metadata.cluster_id,
             time_ms=time_ms,
             metadata=describe(broker.metadata.contents()),
-            encrypted=broker.log_reading.is_encrypted,
+            encrypted=self._logs.is_encrypted,
         )
 
     async def ReadLog(self, request: pb.ReadLogRequest, caller: Caller) -> pb.ReadLogResponse:
@@ -98,14 +112,13 @@ class BackupService:
         that of a topic that is deleted but can still be brought back. With ``request.state``, the
         response has the snapshot of the state machine and the size of the log, and no batches."""
         self._check_cluster(request.cluster_id)
-        reading = self._broker.log_reading
         group, index = RaftGroupId(request.group), request.index
-        with holds.until_sent(self._broker.response_memory, caller) as hold:
+        with holds.until_sent(self._memory, caller) as hold:
             await hold.reserve(_PART_BYTES)
             if request.deleted:
-                part = await reading.read_deleted(group, index, wants_state=request.state)
+                part = await self._logs.read_deleted(group, index, wants_state=request.state)
             else:
-                part = await reading.read(
+                part = await self._logs.read(
                     group, index, wants_state=request.state, any_replica=request.any_replica
                 )
             hold.keep(len(part.batches))
@@ -120,7 +133,7 @@ class BackupService:
             size_bytes=part.size_bytes,
             horizon_offset=part.compaction.horizon_offset,
             tombstones_before=part.compaction.tombstones_before,
-            encrypted=reading.is_encrypted,
+            encrypted=self._logs.is_encrypted,
         )
 
     async def NoteBackup(self, request: pb.NoteBackupRequest, caller: Caller) -> pb.Done:
@@ -154,7 +167,7 @@ class BackupService:
             raise InvalidArgument("a log must have an origin, and batches that are not encrypted")
         group = RaftGroupId(request.group)
         origin = origin_of(request.origin)
-        await self._broker.staging.write(group, origin, batches, state, is_last=request.is_last)
+        await self._staging.write(group, origin, batches, state, is_last=request.is_last)
         return pb.Done()
 
     async def ActivateTopic(self, request: pb.ActivateTopicRequest, caller: Caller) -> pb.Done:
@@ -167,10 +180,11 @@ class BackupService:
         """Return one page of the extents in a catalog. If the bucket cannot be read, the call still
         succeeds, and the response has the reason in ``failure``."""
         self._check_cluster(request.cluster_id)
-        reading = self._broker.object_reading
         catalog = _catalog_of(request.catalog)
         try:
-            extents = await reading.extents_in(RaftGroupId(request.group), catalog, request.page)
+            extents = await self._objects.extents_in(
+                RaftGroupId(request.group), catalog, request.page
+            )
         except UNREADABLE as error:
             return pb.ListObjectsResponse(failure=str(error))
         return pb.ListObjectsResponse(extents=encode_extents(extents))
@@ -182,7 +196,6 @@ class BackupService:
         blocks, and return only the object's head and checksum: the client needs them to copy the
         object inside the object store. Failures are reported as in ``ListObjects``."""
         self._check_cluster(request.cluster_id)
-        reading = self._broker.object_reading
         catalog = _catalog_of(request.catalog)
         if len(request.extent) != EXTENT_BYTES:
             raise InvalidArgument(
@@ -190,13 +203,17 @@ class BackupService:
             )
         (extent,) = decode_extents(request.extent)
         try:
-            stored = await reading.find(RaftGroupId(request.group), catalog, request.number, extent)
+            stored = await self._objects.find(
+                RaftGroupId(request.group), catalog, request.number, extent
+            )
             if request.check:
-                head, crc = await reading.check(stored)
-                return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
-            with holds.until_sent(self._broker.response_memory, caller) as hold:
+                head, crc = await self._objects.check(stored)
+                return pb.ReadObjectResponse(
+                    head=head, crc=crc, object_storage=self._objects.location
+                )
+            with holds.until_sent(self._memory, caller) as hold:
                 await hold.reserve(_PART_BYTES)
-                blocks, is_last = await reading.blocks_from(stored, request.block)
+                blocks, is_last = await self._objects.blocks_from(stored, request.block)
                 hold.keep(sum(len(block.batches) for block in blocks))
         except UNREADABLE as error:
             return pb.ReadObjectResponse(failure=str(error))
@@ -218,9 +235,7 @@ class BackupService:
             raise InvalidArgument(f"the request is damaged: {error}") from error
         if not batches or _has_encrypted(batches):
             raise InvalidArgument("an object must have batches, which are not encrypted")
-        catalog = await self._broker.staging.write_object(
-            RaftGroupId(request.group), before, batches
-        )
+        catalog = await self._staging.write_object(RaftGroupId(request.group), before, batches)
         return pb.WriteObjectResponse(catalog=catalog.encode())
 
     def _check_cluster(self, cluster_id: str) -> None:

@@ -30,8 +30,8 @@ from quorumlog.protocol.leader_epochs import MayBeForgotten
 from quorumlog.protocol.topic_config import kafka_edits_between
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.server.partition.values import (
     At,
@@ -288,7 +288,7 @@ def plan_message(plan: "Plan") -> quorumlog_pb2.BalancePlan:
     return message
 
 
-def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
+def topic_message(broker: MetadataBroker, topic: Topic) -> quorumlog_pb2.Topic:
     """Encode a topic, with the leader of each partition as far as this node knows it."""
     partitions = []
     for partition in topic.partitions:

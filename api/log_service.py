@@ -3,7 +3,7 @@
 A request names one partition, and the client sends it to that partition's leader. This service
 forwards nothing: another node responds with ``NotLeader`` and the leader's address. Before a
 handler runs, ``serving/methods.py`` has checked permissions and quotas. The handler converts the
-request, calls the ``Broker``, and converts the result.
+request, calls the broker, and converts the result.
 
 A *keyed* append goes to a topic with a key index, and may have conditions on the versions of keys.
 Event stores use it. A *group* of appends or reads only sends several in one request: each
@@ -75,9 +75,9 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.checked_call import CheckedCall
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.quotas.rates import Rates
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import MAX_POSITIONS, Limits
 from quorumlog.server.broker.response_memory import LATE_S
+from quorumlog.server.broker.roles.combined import ReadWriteBroker
 from quorumlog.server.partition.keyed_records import KeyedPartition
 from quorumlog.server.partition.values import At, GroupedOutcome, KeyedAck
 from quorumlog.server.partition.values import Fetch as Fetched
@@ -134,7 +134,7 @@ class LogService:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: ReadWriteBroker,
         limits: Limits | None = None,
         metrics: RequestMetrics | None = None,
         gate: Gate | None = None,
@@ -343,7 +343,7 @@ class LogService:
     async def Fence(
         self, request: quorumlog_pb2.FenceRequest, caller: Caller
     ) -> quorumlog_pb2.FenceResponse:
-        token = await self._broker.fence(
+        token = await self._broker.client_states.fence(
             request.topic, request.partition, request.token, TopicId(request.topic_id)
         )
         return quorumlog_pb2.FenceResponse(token=token)
@@ -363,7 +363,7 @@ class LogService:
     async def _set_checkpoint(
         self, request: quorumlog_pb2.SetCheckpointRequest
     ) -> quorumlog_pb2.SetCheckpointResponse:
-        ack = await self._broker.set_checkpoint(
+        ack = await self._broker.client_states.set_checkpoint(
             request.topic,
             request.partition,
             request.name,
@@ -380,7 +380,7 @@ class LogService:
     async def ForgetCheckpoint(
         self, request: quorumlog_pb2.ForgetCheckpointRequest, caller: Caller
     ) -> quorumlog_pb2.ForgetCheckpointResponse:
-        await self._broker.forget_checkpoint(
+        await self._broker.client_states.forget_checkpoint(
             request.topic, request.partition, request.name, TopicId(request.topic_id)
         )
         return quorumlog_pb2.ForgetCheckpointResponse()
@@ -394,7 +394,7 @@ class LogService:
     async def _notes(
         self, request: quorumlog_pb2.NotesRequest, partition: int
     ) -> quorumlog_pb2.Notes:
-        client_state = await self._broker.client_state(
+        client_state = await self._broker.client_states.client_state(
             request.topic, partition, TopicId(request.topic_id)
         )
         return quorumlog_pb2.Notes(

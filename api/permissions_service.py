@@ -29,7 +29,7 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.needs import decide
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.model import NodeInfo
 from quorumlog.server.metadata.permissions import check_rule_count
@@ -52,7 +52,7 @@ _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 class PermissionsService:
     """The handlers of the Permissions service."""
 
-    def __init__(self, broker: Broker, gate: Gate, calls: PeerCalls, release: str) -> None:
+    def __init__(self, broker: StatusBroker, gate: Gate, calls: PeerCalls, release: str) -> None:
         self._release = release
         self._broker = broker
         self._gate = gate

@@ -35,7 +35,6 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.server.access.callers import Caller
 from quorumlog.server.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.server.admin.topics import creation
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.following.cursor import PartitionCursor
 from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.broker.limits import Limits
@@ -43,6 +42,7 @@ from quorumlog.server.broker.response_memory import (
     CallHold,
     Hold,
 )
+from quorumlog.server.broker.roles.combined import ReadStatusBroker
 from quorumlog.server.metadata.proposer import wait_for_metadata
 from quorumlog.server.partition.values import Fetch
 from quorumlog.types import DEFAULT_TOPIC, RecordData
@@ -57,7 +57,7 @@ class ProglogService:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: ReadStatusBroker,
         relay: LeaderRelay,
         limits: Limits | None = None,
         metrics: RequestMetrics | None = None,

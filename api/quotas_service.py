@@ -18,9 +18,10 @@ from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
 from quorumlog.server.access.callers import Caller
+from quorumlog.server.access.quotas.storage import Storage
 from quorumlog.server.access.quotas.tenants import Tenants
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.model import NodeInfo
@@ -33,9 +34,12 @@ QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]
 class QuotasService:
     """The handlers of the Quotas service."""
 
-    def __init__(self, broker: Broker, tenants: Tenants, calls: PeerCalls, name: str) -> None:
+    def __init__(
+        self, broker: StatusBroker, storage: Storage, tenants: Tenants, calls: PeerCalls, name: str
+    ) -> None:
         """``name`` is that of this node."""
         self._broker = broker
+        self._storage = storage
         self._tenants = tenants
         self._calls = calls
         self._name = name
@@ -68,10 +72,10 @@ class QuotasService:
         if not metadata.quotas.by_subject:
             return pb.ListQuotasResponse()
         _, reports = await gather(
-            broker.storage.measure(broker.usage), self._ask_others("NodeUse", request)
+            self._storage.measure(broker.usage), self._ask_others("NodeUse", request)
         )
         # `used` has the present use by subject and name of the limit.
-        used = self._tenants.use_in_cluster(broker.storage.used) | self._tenants.use_here()
+        used = self._tenants.use_in_cluster(self._storage.used) | self._tenants.use_here()
         for report in reports.values():
             for quota in report.quotas:
                 for name, value in quota.used.items():

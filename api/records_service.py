@@ -38,10 +38,10 @@ from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition, on_wire
 from quorumlog.server.access.callers import Caller
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.following.tails import SharedTails
 from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.metadata.proposer import wait_for_metadata
 from quorumlog.server.partition.values import At, Earliest, Latest, ProduceAck, Since, Start
 from quorumlog.types import MAX_BATCH_BYTES
@@ -61,7 +61,9 @@ T = TypeVar("T")
 class RecordsService:
     """The handlers of the Records service."""
 
-    def __init__(self, broker: Broker, relay: LeaderRelay, limits: Limits | None = None) -> None:
+    def __init__(
+        self, broker: ReadBroker, relay: LeaderRelay, limits: Limits | None = None
+    ) -> None:
         self._broker = broker
         self._relay = relay
         self._limits = limits or Limits()

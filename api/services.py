@@ -77,6 +77,7 @@ class Services(MethodTable):
         self.tables = TableService(
             broker,
             broker.tables,
+            broker.storage,
             relay,
             calls.call,
             limits,
@@ -115,7 +116,14 @@ class Services(MethodTable):
         from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2
 
         broker, relay, calls, limits = self._broker, self._relay, self._calls, self.limits
-        self.add(BACKUPS, BackupService(broker))
+        backups = BackupService(
+            broker,
+            broker.response_memory,
+            broker.log_reading,
+            broker.object_reading,
+            broker.staging,
+        )
+        self.add(BACKUPS, backups)
         self.records = RecordsService(broker, relay, limits)
         self.add(
             plain_pb2.DESCRIPTOR.services_by_name["Records"],
@@ -130,7 +138,7 @@ class Services(MethodTable):
             proglog_pb2.DESCRIPTOR.services_by_name["Log"],
             ProglogService(broker, relay, limits, self.requests),
         )
-        self.add(QUOTAS, QuotasService(broker, self.tenants, calls, self._name))
+        self.add(QUOTAS, QuotasService(broker, broker.storage, self.tenants, calls, self._name))
 
     # Most programs with a directory never need the next two, and do not import them.
 
@@ -138,13 +146,13 @@ class Services(MethodTable):
     def transactions(self) -> "NodeTransactions":
         from quorumlog.server.transactions.node import NodeTransactions
 
-        return NodeTransactions(self._broker, self._calls, self._relay)
+        return NodeTransactions(self._broker, self._broker.tables, self._calls, self._relay)
 
     @cached_property
     def _sweeper(self) -> "Sweeper":
         from quorumlog.server.transactions.sweep import Sweeper
 
-        return Sweeper(self._broker, self.transactions)
+        return Sweeper(self._broker, self._broker.tables, self.transactions)
 
     async def _sweep_transactions(self) -> None:
         broker = self._broker

@@ -63,10 +63,11 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.checked_call import CheckedCall
 from quorumlog.server.access.denials import Allows, without_hidden
 from quorumlog.server.access.gate import Gate
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.access.quotas.storage import Storage
 from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.response_memory import Hold
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
 from quorumlog.server.partition.values import Fetch
@@ -118,8 +119,9 @@ class TableService:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: ReadBroker,
         tables: NodeTables,
+        storage: Storage,
         relay: LeaderRelay,
         call: CallTables,
         limits: Limits,
@@ -131,6 +133,7 @@ class TableService:
         self._metrics = metrics or RequestMetrics()
         self._broker = broker
         self._tables = tables
+        self._storage = storage
         self._relay = relay
         self._call = call
         self._limits = limits
@@ -276,7 +279,7 @@ class TableService:
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
             # This raises if the commands would exceed a quota of stored bytes.
-            self._broker.storage.admit_commands(request.table, commands)
+            self._storage.admit_commands(request.table, commands)
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
                 target = (keys, admission, limits.keeps_leases(commands))
                 size_bytes = request.ByteSize()

@@ -15,7 +15,7 @@ from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import REOPENING
 from quorumlog.replication.readiness import Backlog
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
 from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo, Topic
@@ -69,7 +69,7 @@ class ReplicationSummary:
     """
 
     def __init__(
-        self, broker: Broker, metadata: MetadataState, states: ReplicaStates | None
+        self, broker: MetadataBroker, metadata: MetadataState, states: ReplicaStates | None
     ) -> None:
         """``states`` is None if this node does not know the partitions."""
         self.partitions = self.moving = 0
@@ -111,7 +111,7 @@ class ReplicationSummary:
         if len(replicas) < due or not view.in_sync.issuperset(replicas):
             self.under_replicated += count
 
-    def _count_unreported(self, broker: Broker, partition: PartitionInfo, due: int) -> None:
+    def _count_unreported(self, broker: MetadataBroker, partition: PartitionInfo, due: int) -> None:
         self.holds.update(partition.replicas)
         states = self._states
         leader = broker.partition_status(partition.group).leader

@@ -6,12 +6,12 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.repair.damage import Outlook
 from quorumlog.server.admin.loss_acceptance import LossAcceptance, LossPlan
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.status.reports.damage import MAX_RANGES, describe_all
 
 
-async def accept_loss(broker: Broker, request: pb.AcceptLossRequest) -> pb.AcceptLossResponse:
+async def accept_loss(broker: AdminBroker, request: pb.AcceptLossRequest) -> pb.AcceptLossResponse:
     if len(request.confirmed) > MAX_RANGES:
         raise InvalidArgument(
             f"a call can confirm at most {MAX_RANGES} ranges, not {len(request.confirmed)}"

@@ -23,7 +23,7 @@ from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.types import RaftGroupId
 
@@ -38,7 +38,9 @@ _MAX_LOST: Final = 2000
 """No further page is begun when the response names this number of objects."""
 
 
-async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.CheckObjectsResponse:
+async def check_objects(
+    broker: AdminBroker, request: pb.CheckObjectsRequest
+) -> pb.CheckObjectsResponse:
     if len(request.positions) > _MAX_POSITIONS:
         raise InvalidArgument(
             f"a request must have at most {_MAX_POSITIONS} positions, not {len(request.positions)}"
@@ -76,7 +78,7 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
 
 
 async def _check_page(
-    broker: Broker, group: RaftGroupId, page: int
+    broker: AdminBroker, group: RaftGroupId, page: int
 ) -> pb.CheckObjectsResponse.Part | None:
     """Check one page of objects. Returns None if another node is responsible for the partition.
 

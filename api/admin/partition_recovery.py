@@ -8,7 +8,7 @@ from quorumlog.protocol.releases import release_of
 from quorumlog.replication.catch_up.generations import Loss
 from quorumlog.server.admin.partition_recovery import PartitionRecovery
 from quorumlog.server.admin.recovery_plan import Step
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.status.safety import argument_for
 from quorumlog.types import PAGE_BYTES
@@ -21,7 +21,7 @@ _RECORDS_LOSSES: Final = (0, 6)
 
 
 async def recover_partitions(
-    broker: Broker, request: pb.RecoverPartitionsRequest
+    broker: AdminBroker, request: pb.RecoverPartitionsRequest
 ) -> pb.RecoverPartitionsResponse:
     if len(request.confirmed) > MAX_CONFIRMED:
         raise InvalidArgument(

@@ -32,9 +32,9 @@ from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorInd
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.broker.following.cursor import PartitionCursor
-from quorumlog.server.broker.following.ports import Partitions
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.response_memory import CallHold, Hold, Purpose
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.broker.translation import NO_METHODS
 from quorumlog.server.partition.selections import Selections
 from quorumlog.types import Buffer
@@ -52,7 +52,7 @@ wait for the decompression of gigabytes."""
 class SelectionStream:
     """One call of ConsumeSelected. The replica sees it as a ``SelectingReader``."""
 
-    def __init__(self, partitions: Partitions, limits: Limits, purpose: Purpose = "read") -> None:
+    def __init__(self, partitions: ReadBroker, limits: Limits, purpose: Purpose = "read") -> None:
         self._purpose = purpose
         self._partitions = partitions
         self._limits = limits
@@ -83,7 +83,7 @@ class SelectionStream:
         Raises:
             InvalidArgument: there are too many selectors, or two requests have an offset.
 
-        Also raises what ``Broker.fetch`` and reading ``requests`` raise.
+        Also raises what ``ReadBroker.fetch`` and reading ``requests`` raise.
         """
         memory = self._partitions.response_memory
         async with RequestReader(self._read(requests), self._wakeup, self._leave) as reader:

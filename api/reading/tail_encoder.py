@@ -7,9 +7,9 @@ from typing import Final, Protocol, cast
 from quorumlog._base.runtime.turn_cache import TurnCache
 from quorumlog._base.runtime.varints import Encodings, varint
 from quorumlog.api.reading.fetch_message import FetchMessage, encode_response
-from quorumlog.server.broker.following.ports import Partitions
 from quorumlog.server.broker.following.tails import Encoder, Reader, Tail
 from quorumlog.server.broker.response_memory import Hold
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.partition.values import Fetch
 
 PACED_CALLS: Final = 100
@@ -71,7 +71,7 @@ class TailEncoder(Encoder[Response]):
 
     HAS_QUEUES = True
 
-    def __init__(self, partitions: Partitions) -> None:
+    def __init__(self, partitions: ReadBroker) -> None:
         self._partitions = partitions
         self._messages: TurnCache[tuple[int, ...], tuple[bytes, TailMessage]] = TurnCache()
 

@@ -25,7 +25,6 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.quotas.rates import Rates
-from quorumlog.server.broker.following.ports import Partitions
 from quorumlog.server.broker.following.tails import Ids, SharedTails, Source, Tail
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.response_memory import (
@@ -33,6 +32,7 @@ from quorumlog.server.broker.response_memory import (
     UNCOUNTED_BYTES,
     CallHold,
 )
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
@@ -47,7 +47,7 @@ Consume = Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]
 class TailServices:
     """What the Tail calls of one node share."""
 
-    def __init__(self, partitions: Partitions, gate: Gate, rates: Rates, limits: Limits) -> None:
+    def __init__(self, partitions: ReadBroker, gate: Gate, rates: Rates, limits: Limits) -> None:
         self.partitions = partitions
         self.gate = gate
         self.rates = rates

@@ -19,7 +19,7 @@ from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition
 from quorumlog.server.broker.following.cursor import PartitionCursor
-from quorumlog.server.broker.following.ports import Leaders, Partitions
+from quorumlog.server.broker.following.ports import Leaders
 from quorumlog.server.broker.following.tails import Ids, SharedTails, Source, Tail
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.response_memory import (
@@ -28,6 +28,7 @@ from quorumlog.server.broker.response_memory import (
     CallHold,
     Hold,
 )
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.partition.values import Latest, Start
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
@@ -42,7 +43,7 @@ _PROGRESS_S: Final = 1.0
 class ReadServices(NamedTuple):
     """What the readers of one node share."""
 
-    partitions: Partitions
+    partitions: ReadBroker
     leaders: Leaders
     limits: Limits
     tails: SharedTails[PlainRecords]

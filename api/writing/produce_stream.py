@@ -24,8 +24,8 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.server.access.call_rules import produce_cost
 from quorumlog.server.access.checked_call import CheckedCall
 from quorumlog.server.access.quotas.rates import Rates, Turn
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 METHOD: Final = "/quorumlog.v1.Log/ProduceStream"
@@ -57,7 +57,7 @@ class ProduceStream:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: WriteBroker,
         limits: Limits,
         metrics: RequestMetrics,
         call: CheckedCall,

@@ -12,14 +12,14 @@ from typing import Any, TypeVar
 
 from quorumlog.errors import NotLeader
 from quorumlog.protocol.leader_epochs import RELEASE, Admission
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.partition.leader import LedPartition
 
 R = TypeVar("R")
 
 
 async def in_its_epoch(
-    broker: Broker,
+    broker: MetadataBroker,
     led: LedPartition,
     request: Any,
     response_type: Callable[[], R],

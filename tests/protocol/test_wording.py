@@ -28,7 +28,7 @@ _WITHOUT_A_NETWORK = [
     "server/admin/topic_guard.py",
     "server/admin/topics.py",
     "server/broker/backups/*.py",
-    "server/broker/broker.py",
+    "server/broker/roles/*.py",
     "server/broker/fetcher.py",
     "server/groups/*.py",
     "server/broker/leader_relay.py",

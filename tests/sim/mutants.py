@@ -29,7 +29,7 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.replica import Replica
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.partition.leader import LedPartition
 from quorumlog.server.partition.producers import Duplicate, PendingProducers, ProducerTable
@@ -218,7 +218,7 @@ def _pending_requests_kept(fail: Any) -> Any:
 
 
 def _acknowledged_before_commit(append_records: Any) -> Any:
-    def mutant(self: Broker, led: LedPartition, draft: Any, fencing_token: int) -> Any:
+    def mutant(self: WriteBroker, led: LedPartition, draft: Any, fencing_token: int) -> Any:
         offset = led.replica.log.end_offset
         outcome = append_records(self, led, draft, fencing_token)
         outcome.cancel()
@@ -269,7 +269,7 @@ def _pending_not_checked(check: Any) -> Any:
 
 def _condition_ignored(append_at: Any) -> Any:
     async def mutant(
-        self: Broker, topic: str, partition: int, draft: Draft, expected_end: int, *more: int
+        self: WriteBroker, topic: str, partition: int, draft: Draft, expected_end: int, *more: int
     ) -> ProduceAck:
         return await shielded(self.produce(topic, partition, draft, *more))
 
@@ -308,7 +308,7 @@ def _with_lost_answers(drawn: Swarm) -> Swarm:
 
 def _condition_before_retries(append_at: Any) -> Any:
     async def mutant(
-        self: Broker, topic: str, partition: int, draft: Draft, expected_end: int, *more: int
+        self: WriteBroker, topic: str, partition: int, draft: Draft, expected_end: int, *more: int
     ) -> ProduceAck:
         end = self.led(topic, partition).replica.log.end_offset
         if end != expected_end:
@@ -438,7 +438,11 @@ MUTANTS: Final = (
     Mutant("truncation ignored", Log, "truncate", _truncate_ignored, 60),
     Mutant("deposed leader keeps pending requests", Proposals, "fail", _pending_requests_kept, 20),
     Mutant(
-        "acknowledged before the commit", Broker, "_append_records", _acknowledged_before_commit, 5
+        "acknowledged before the commit",
+        WriteBroker,
+        "_append_records",
+        _acknowledged_before_commit,
+        5,
     ),
     Mutant("uncommitted records are visible", Applier, "apply", _uncommitted_visible, 60),
     Mutant("leader serves before its no-op", Replica, "serving", _serves_before_noop, 100),
@@ -452,10 +456,10 @@ MUTANTS: Final = (
         20,
         _with_early_retries,
     ),
-    Mutant("condition ignored", Broker, "append_at", _condition_ignored, 30),
+    Mutant("condition ignored", WriteBroker, "append_at", _condition_ignored, 30),
     Mutant(
         "condition checked before retries",
-        Broker,
+        WriteBroker,
         "append_at",
         _condition_before_retries,
         20,

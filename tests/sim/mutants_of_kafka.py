@@ -11,7 +11,8 @@ from quorumlog.errors import OutcomeUnknown
 from quorumlog.log.cleaning import record_filter
 from quorumlog.log.format.batch import iterate_batches
 from quorumlog.log.format.kafka import layout
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.replicas import ReplicaBroker
+from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.server.cleaning import compaction
 from quorumlog.server.groups.stores.moving import Arrival
 from quorumlog.server.kafka import call, holes
@@ -113,8 +114,8 @@ def _refuses_and_goes_on(note_refusal: Any) -> Any:
 
 
 def _only_from_sequence_0(produce_for_kafka: Any) -> Any:
-    def wrong(self: Broker, topic: str, partition: int, draft: Any) -> Any:
-        append = Broker.produce if draft.sequence else produce_for_kafka
+    def wrong(self: WriteBroker, topic: str, partition: int, draft: Any) -> Any:
+        append = WriteBroker.produce if draft.sequence else produce_for_kafka
         return append(self, topic, partition, draft)
 
     return wrong
@@ -130,7 +131,7 @@ def _no_turn_for_the_unknown(check_turn: Any) -> Any:
     return wrong
 
 
-_NO_WAIT: Final = Mutant("no wait for a transfer", Broker, "is_elected", returns(False), 0)
+_NO_WAIT: Final = Mutant("no wait for a transfer", ReplicaBroker, "is_elected", returns(False), 0)
 
 _NO_PATIENCE: Final = Mutant("no wait for room", produce._Produce, "_may_wait", returns(False), 0)
 
@@ -197,7 +198,7 @@ _OF_PRODUCERS: Final = (
     ),
     Mutant(
         "quiet producer refused after retention",
-        Broker,
+        WriteBroker,
         "produce_for_kafka",
         _only_from_sequence_0,
         _FEW,
@@ -206,7 +207,7 @@ _OF_PRODUCERS: Final = (
     ),
     Mutant(
         "producer refused in a topic created again",
-        Broker,
+        WriteBroker,
         "produce_for_kafka",
         _only_from_sequence_0,
         _FEW,

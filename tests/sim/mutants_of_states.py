@@ -11,7 +11,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.replication.trimmer import Trimmer
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.partition.client_state import EMPTY
 from quorumlog.server.partition.client_state_commands import RaiseFence
 from quorumlog.server.partition.leader import ClientStateHandler
@@ -81,7 +81,7 @@ def _trimmed(drawn: Swarm) -> Swarm:
 
 def _deletes_beyond_watermark(delete_before: Any) -> Any:
     async def mutant(
-        self: Broker, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
+        self: AdminBroker, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
     ) -> int:
         led = self.led(topic, partition, topic_id)
         await led.append(led.machine.start_draft(offset, 0))
@@ -242,7 +242,7 @@ STATE_MUTANTS: Final = (
     Mutant("start not moved after the commit", Trimmer, "apply_log_start", _start_not_applied, 10),
     Mutant(
         "uncommitted records deleted",
-        Broker,
+        AdminBroker,
         "delete_before",
         _deletes_beyond_watermark,
         10,
@@ -255,7 +255,7 @@ STATE_MUTANTS: Final = (
         _start_not_clamped,
         10,
         shape=_trimmed,
-        also=Mutant("", Broker, "delete_before", _deletes_beyond_watermark, 0),
+        also=Mutant("", AdminBroker, "delete_before", _deletes_beyond_watermark, 0),
     ),
     Mutant(
         "client state lost by a deletion",

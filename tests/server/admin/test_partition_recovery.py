@@ -14,7 +14,7 @@ from quorumlog.errors import OutcomeUnknown, QuorumlogError, UnsafeChange
 from quorumlog.log.segments.paths import QUARANTINE_INFIX
 from quorumlog.protocol.names import GROUP_TABLE
 from quorumlog.replication.replica import Replica
-from quorumlog.server.broker import broker
+from quorumlog.server.broker.roles import replicas as replica_role
 from quorumlog.server.control.controller import Controller
 from quorumlog.server.control.placement import reassignment
 from quorumlog.server.metadata._pb import metadata_pb2
@@ -651,7 +651,7 @@ def test_a_replica_empties_its_old_log_even_if_the_leader_does_not_ask():
         (MESSAGES_ADMITTED, meet_the_survivor_but_not_the_metadata),
         (replace(MESSAGES_ADMITTED, also=ADDED_WITH_THEIR_LOGS), become_replicas_again),
         (
-            Mutant("an old leader serves", broker, "is_left_behind", always(False), 1),
+            Mutant("an old leader serves", replica_role, "is_left_behind", always(False), 1),
             learn_of_the_recovery,
         ),
         (

@@ -37,7 +37,7 @@ async def deliver(brokers, writer, after_revision, revision, *, is_commit):
         after_revision=after_revision,
         revision=revision,
     )
-    await Ends(brokers.broker, None, None)._receive(message)
+    await Ends(brokers.broker, brokers.broker.tables, None, None)._receive(message)
 
 
 async def commit(brokers, writer):

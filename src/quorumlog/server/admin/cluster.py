@@ -46,7 +46,8 @@ from quorumlog.server.admin.damage_checks import (
     check_removal_keeps_metadata,
 )
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.bucket_access import BucketAccess
 from quorumlog.server.metadata.commands import BARRIER
@@ -112,7 +113,7 @@ class ClusterAdmin:
     The leaders of the partitions then move replicas in the background. All calls are idempotent.
     """
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: AdminBroker) -> None:
         self._broker = broker
 
     async def can_stop(self, name: str, *, allow_unavailable: bool = False) -> StopCheck:
@@ -380,7 +381,7 @@ class ClusterAdmin:
         }
         bucket = await self._bucket_access_for(with_replicas.values())
         reports = await self._broker.usage() if with_replicas else {}
-        topics, racks = metadata.topics(), self._broker.racks()
+        topics, racks = metadata.topics(), self._broker.gossip.racks()
         plan = partial(evacuation, topics, node.id, eligible, replacement, racks, bucket.successors)
         moves = plan(DiskRoom(moving_partitions(metadata), reports).pick)
         await check_moves_keep_copies(self._broker, moves)
@@ -448,7 +449,7 @@ class ClusterAdmin:
 
     def _check_eligible(self, nodes: Iterable[NodeId]) -> None:
         """Raise UnsafeChange if one of ``nodes`` cannot receive a replica."""
-        ineligible = self._broker.ineligible_nodes()
+        ineligible = self._broker.gossip.ineligible()
         unable = [node for node in nodes if node in ineligible]
         if unable:
             names = names_of(self._broker.metadata, unable)
@@ -487,10 +488,10 @@ def _check_may_keep(
         )
 
 
-def eligible_nodes(broker: Broker, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:
+def eligible_nodes(broker: StatusBroker, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:
     """Return those of ``alive`` that can receive a replica of a partition with ``replicas``
     replicas. Nodes that clients cannot reach are included only if there are too few others."""
-    unable = broker.ineligible_nodes()
+    unable = broker.gossip.ineligible()
     able = [node for node in alive if node not in unable]
     return within_reach(able, broker.cluster_status().unreachable, replicas)
 

@@ -7,13 +7,13 @@ whole log.
 from collections.abc import Sequence
 
 from quorumlog.protocol.workers import is_part_of
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata.placement import Reassignment
 from quorumlog.server.status.damage import check_keeps_copy
 from quorumlog.types import METADATA_GROUP, NodeId
 
 
-async def check_moves_keep_copies(broker: Broker, moves: Sequence[Reassignment]) -> None:
+async def check_moves_keep_copies(broker: StatusBroker, moves: Sequence[Reassignment]) -> None:
     """Raises UnsafeChange."""
     if not moves:
         return
@@ -22,7 +22,7 @@ async def check_moves_keep_copies(broker: Broker, moves: Sequence[Reassignment])
         check_keeps_copy(broker.metadata, states, partition.group, partition.replicas, target)
 
 
-async def check_removal_keeps_metadata(broker: Broker, removed: NodeId) -> None:
+async def check_removal_keeps_metadata(broker: StatusBroker, removed: NodeId) -> None:
     """Raises UnsafeChange. Every node has a replica of the metadata."""
     states = await broker.replica_states([METADATA_GROUP])
     present = [node.id for node in broker.metadata.nodes()]

@@ -18,7 +18,7 @@ from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import release_of
 from quorumlog.replication.repair.damage import Outlook, covers
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.levels import LEVEL_0_6
 from quorumlog.server.metadata.model import PartitionInfo, Topic
@@ -63,7 +63,7 @@ class LossAcceptance:
     """The plan for one partition, and its execution. Both can be repeated, and raise UnknownTopic
     and PartitionOutOfRange."""
 
-    def __init__(self, broker: Broker, topic: str, number: int) -> None:
+    def __init__(self, broker: AdminBroker, topic: str, number: int) -> None:
         self._broker = broker
         self._name = topic
         self._number = number

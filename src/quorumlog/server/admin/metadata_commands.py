@@ -5,7 +5,7 @@ The client can therefore read its own change at the same node. A command without
 oldest release that must be able to apply every command.
 
 The handlers of administrative requests call this on whichever node the client has reached.
-``Broker.propose_metadata`` passes the command to the metadata's leader.
+``MetadataBroker.propose_metadata`` passes the command to the metadata's leader.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import within_capacity
 from quorumlog.server.metadata.commands import BARRIER, check_command, raise_for
@@ -39,7 +39,7 @@ _CONFIRMATION_S: Final = 1.0
 """Less than a client waits for ``GetMetadata``."""
 
 
-async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
+async def apply_command(broker: MetadataBroker, command: metadata_pb2.Command) -> int:
     """Commit ``command``, and return its index when this node has applied it as well.
 
     Raises:
@@ -51,7 +51,7 @@ async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
     check_command(command)
     # Leave out the nodes that lack file descriptors for more partitions. The leader does that too,
     # but it may run an earlier release.
-    command = within_capacity(broker.metadata, command, broker.descriptor_limits())
+    command = within_capacity(broker.metadata, command, broker.gossip.descriptor_limits())
     result = raise_for(await broker.propose_metadata(command))
     metadata = broker.metadata
     if not await wait_for_metadata(
@@ -64,7 +64,7 @@ async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
     return result.index
 
 
-async def catch_up(broker: Broker) -> bool:
+async def catch_up(broker: MetadataBroker) -> bool:
     """Try to apply all that the metadata has committed before this call, and return whether that
     has succeeded. Only then does a topic or a partition that this node lacks not exist."""
     if broker.is_alone or [node.id for node in broker.metadata.nodes()] == [broker.node_id]:
@@ -77,7 +77,9 @@ async def catch_up(broker: Broker) -> bool:
     return True
 
 
-async def confirm_absence(broker: Broker, error: UnknownTopic | PartitionOutOfRange) -> None:
+async def confirm_absence(
+    broker: MetadataBroker, error: UnknownTopic | PartitionOutOfRange
+) -> None:
     """Raise Unavailable if ``error``, which is final for a caller, may only mean that this node's
     metadata is outdated."""
     missing, partition = f"topic {error.topic!r}", 0

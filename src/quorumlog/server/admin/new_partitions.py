@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machine_of, machines_of
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.model import Liveness, MembershipStatus, NodeInfo, Topic
 from quorumlog.server.metadata.state import names_of
@@ -23,7 +23,7 @@ from quorumlog.types import NodeId
 
 
 def stand_ins_for(
-    broker: Broker, topic: Topic, usable: Sequence[NodeId], count: int
+    broker: StatusBroker, topic: Topic, usable: Sequence[NodeId], count: int
 ) -> list[NodeId]:
     """The workers of up to ``count`` further machines, chosen by how soon they may be back."""
     metadata, bucket = broker.metadata, broker.bucket.access()
@@ -47,7 +47,7 @@ def stand_ins_for(
 
 
 def check_assignments(
-    broker: Broker, assignments: Sequence[Sequence[NodeId]], replicas: int
+    broker: StatusBroker, assignments: Sequence[Sequence[NodeId]], replicas: int
 ) -> None:
     """Check that new partitions with this number of ``replicas`` would work on these nodes.
 

@@ -25,7 +25,7 @@ from quorumlog.protocol.topic_config import UNSET
 from quorumlog.server.admin.cluster import eligible_nodes
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.recovery_plan import Planner, Step
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.levels import LEVEL_0_3
@@ -47,7 +47,7 @@ _log = get_logger(__name__)
 class PartitionRecovery:
     """The plan, and its execution. Both can be repeated."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: AdminBroker) -> None:
         self._broker = broker
 
     async def plan(self, names: Sequence[str], *, allow_missing: bool) -> list[Step]:

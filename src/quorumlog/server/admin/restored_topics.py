@@ -12,7 +12,7 @@ from quorumlog.errors import InvalidArgument, NotFound, TopicExists
 from quorumlog.protocol.names import STAGED, check_topic_name
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.topics import Settings, creation, wait_for_workers
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.deleted import check_not_reserved, is_staged
@@ -26,7 +26,7 @@ _NAME_CHARACTERS: Final = 100
 
 
 async def stage_topic(
-    broker: Broker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
+    broker: StatusBroker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
 ) -> RaftGroupId:
     """Create a staged topic, and return the Raft group of its first partition, which
     identifies it. The restore passes that number to :func:`activate_topic`.
@@ -59,7 +59,7 @@ async def stage_topic(
     raise _purged()
 
 
-async def activate_topic(broker: Broker, name: str, first_group: RaftGroupId) -> None:
+async def activate_topic(broker: StatusBroker, name: str, first_group: RaftGroupId) -> None:
     """Bring a staged topic into service. The call can be repeated."""
     # This command changes nothing. After it, this node's metadata has all earlier commands.
     await apply_command(broker, BARRIER)

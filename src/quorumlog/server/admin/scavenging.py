@@ -19,7 +19,7 @@ from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import catch_up
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata.levels import LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.partition.compaction_state import CompactionState
@@ -48,7 +48,7 @@ class Progress(NamedTuple):
     former_folders: Sequence[str] = ()
 
 
-async def begin(broker: Broker, topic: str, partition: int, topic_id: TopicId) -> Begun:
+async def begin(broker: AdminBroker, topic: str, partition: int, topic_id: TopicId) -> Begun:
     """Let the replicas remove what was deleted before this call.
 
     Raises:
@@ -68,7 +68,7 @@ async def begin(broker: Broker, topic: str, partition: int, topic_id: TopicId) -
 
 
 async def progress(
-    broker: Broker, topic: str, partition: int, topic_id: TopicId, offset: int
+    broker: AdminBroker, topic: str, partition: int, topic_id: TopicId, offset: int
 ) -> Progress:
     """Where records remain that were deleted before ``offset``. The work on them starts at once,
     instead of after its interval."""
@@ -154,7 +154,7 @@ def _ordered_to(led: LedPartition) -> int:
     return max(state.compacted_to, state.scavenged_to)
 
 
-async def _ends_in_truncation(broker: Broker, led: LedPartition, last_index: int) -> bool:
+async def _ends_in_truncation(broker: AdminBroker, led: LedPartition, last_index: int) -> bool:
     """Whether a truncation follows the last record, among the batches through ``last_index``. The
     command names an offset, so it cannot include such a truncation."""
     index = last_index + 1
@@ -168,7 +168,7 @@ async def _ends_in_truncation(broker: Broker, led: LedPartition, last_index: int
     return False
 
 
-async def _batches_before(broker: Broker, led: LedPartition, index: int) -> Sequence[Batch]:
+async def _batches_before(broker: AdminBroker, led: LedPartition, index: int) -> Sequence[Batch]:
     """The last batches before ``index``, from the disk or the bucket. None are left: empty."""
     log, catalog = led.replica.log, led.machine.catalog
     if index > log.start_index:

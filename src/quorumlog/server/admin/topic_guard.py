@@ -41,8 +41,8 @@ from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.roles.combined import ReadStatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.model import Topic
@@ -66,7 +66,7 @@ class TopicGuard:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: ReadStatusBroker,
         relay: LeaderRelay,
         prepare_deletion: Callable[[str, TopicId], Awaitable[None]],
         has_shared_group: Callable[[str], Awaitable[bool]],

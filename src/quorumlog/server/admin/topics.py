@@ -34,7 +34,9 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.topic_guard import TopicGuard
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.deleted import (
@@ -89,7 +91,7 @@ class TopicAdmin:
     """The operations on topics. Each returns when this node has applied its change. ``force`` skips
     the checks of the ``TopicGuard``."""
 
-    def __init__(self, broker: Broker, guard: TopicGuard) -> None:
+    def __init__(self, broker: AdminBroker, guard: TopicGuard) -> None:
         self._broker = broker
         self._guard = guard
 
@@ -345,7 +347,7 @@ class TopicAdmin:
         return await self._broker.delete_before(name, partition, offset, topic_id)
 
 
-def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
+def _config_of(broker: StatusBroker, settings: Settings) -> metadata_pb2.TopicConfig:
     """Encode ``settings``.
 
     Raises:
@@ -363,7 +365,7 @@ def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
     return metadata_pb2.TopicConfig(**settings)
 
 
-def _check_replicas_if_alone(broker: Broker, replicas: int) -> None:
+def _check_replicas_if_alone(broker: MetadataBroker, replicas: int) -> None:
     """The metadata would refuse them too, but would advise to start more nodes."""
     if replicas > 1 and broker.is_alone:
         raise InvalidArgument(f"replicas must be 1 for file: and memory:, not {replicas}")
@@ -373,7 +375,9 @@ def _is_tiered(settings: Settings) -> bool:
     return TopicConfig()._changed_by(metadata_pb2.TopicConfig(**settings))._is_tiered
 
 
-def _with_bucket(broker: Broker, topic: Topic, nodes: list[NodeId], replicas: int) -> list[NodeId]:
+def _with_bucket(
+    broker: StatusBroker, topic: Topic, nodes: list[NodeId], replicas: int
+) -> list[NodeId]:
     """Those ``nodes`` that can get replicas of ``topic`` as far as the bucket is concerned.
 
     Raises:
@@ -387,7 +391,7 @@ def _with_bucket(broker: Broker, topic: Topic, nodes: list[NodeId], replicas: in
     return [node for node in nodes if node not in left_out]
 
 
-async def wait_for_workers(broker: Broker) -> None:
+async def wait_for_workers(broker: StatusBroker) -> None:
     """Wait a moment for the workers of nodes that have just started. Worker 0 serves before the
     others are up, and would get all new replicas of its node until balancing moves them."""
     with suppress(TimeoutError):
@@ -397,7 +401,7 @@ async def wait_for_workers(broker: Broker) -> None:
 
 
 def creation(
-    broker: Broker,
+    broker: StatusBroker,
     name: str,
     partitions: int,
     wanted_replicas: int,
@@ -435,12 +439,14 @@ def creation(
     return metadata_pb2.Command(create_topic=command)
 
 
-def _known_nodes(broker: Broker) -> list[NodeId]:
+def _known_nodes(broker: StatusBroker) -> list[NodeId]:
     """The registered nodes, and the members of the metadata that have not registered yet."""
     return [*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())]
 
 
-def _candidates_for(broker: Broker, topic: Topic, *, needs_all_up: bool = False) -> _Candidates:
+def _candidates_for(
+    broker: StatusBroker, topic: Topic, *, needs_all_up: bool = False
+) -> _Candidates:
     """Return the nodes for new partitions of ``topic``. If too few are up, *stand-ins* that are
     down or drained complete them, unless ``needs_all_up`` is set.
 
@@ -485,7 +491,7 @@ def _check_enough_are_up(replicas: int, alive: list[NodeId], known: list[NodeId]
 
 
 def _assign(
-    broker: Broker,
+    broker: StatusBroker,
     command: metadata_pb2.CreateTopic | metadata_pb2.AlterTopic,
     topic: Topic,
     assignments: Assignments,

@@ -21,7 +21,7 @@ from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.protocol.workers import is_part_of, machine_of, number_of
 from quorumlog.server.admin.cluster import ClusterAdmin
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.server.status.warnings import Condition
@@ -40,7 +40,7 @@ class WorkerCount:
     again keeps the replicas that have not moved yet.
     """
 
-    def __init__(self, broker: Broker, count: int, clock: Clock) -> None:
+    def __init__(self, broker: AdminBroker, count: int, clock: Clock) -> None:
         self._broker = broker
         self._admin = ClusterAdmin(broker)
         self._count = count

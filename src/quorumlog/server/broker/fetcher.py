@@ -1,4 +1,4 @@
-"""Reads records and offsets from a replica that ``Broker`` has found.
+"""Reads records and offsets from a replica that ``ReadBroker`` has found.
 
 A fetch passes these steps::
 
@@ -7,7 +7,7 @@ A fetch passes these steps::
         key index, bucket, filtered scan, cached end of the log, or replay from the disk
 
 A commit wakes all consumers at the end of a log in the same loop iteration, so they share the
-result of each step. The methods of ``Broker`` with the same names document results and errors.
+result of each step. The methods of ``ReadBroker`` with the same names document results and errors.
 """
 
 import asyncio

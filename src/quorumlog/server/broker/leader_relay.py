@@ -35,10 +35,11 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_search import LeaderSearch
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.response_memory import (
     Hold,
 )
+from quorumlog.server.broker.roles.combined import ReadWriteBroker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.broker.translation import NO_METHODS, translated
 from quorumlog.server.partition.values import (
     At,
@@ -78,7 +79,7 @@ class _Producer:
 class _WatchedPeers:
     """The ``WatchedCluster`` of a node. For the partitions that it has, it is its own witness."""
 
-    def __init__(self, broker: Broker, calls: PeerCalls) -> None:
+    def __init__(self, broker: MetadataBroker, calls: PeerCalls) -> None:
         self._broker = broker
         self._calls = calls
 
@@ -180,7 +181,7 @@ class LeaderRelay:
     """The way to the leader of any partition, for services whose clients do not look for leaders.
     It retries for :data:`RETRY_BUDGET_S`."""
 
-    def __init__(self, broker: Broker, calls: PeerCalls) -> None:
+    def __init__(self, broker: ReadWriteBroker, calls: PeerCalls) -> None:
         self._broker = broker
         self._calls = calls
         self._watch = LeaderWatch(_WatchedPeers(broker, calls), Tasks())
@@ -193,7 +194,7 @@ class LeaderRelay:
         """Append a batch exactly once, with retries.
 
         A draft without a producer id gets one of this node, so that retries do not duplicate it.
-        ``fencing_token`` is that of :meth:`Broker.produce`.
+        ``fencing_token`` is that of :meth:`WriteBroker.produce`.
 
         Raises:
             OutcomeUnknown: it may have been appended.
@@ -223,7 +224,7 @@ class LeaderRelay:
         wanted: ReadFilter | None = None,
         hold: Hold | None = None,
     ) -> Fetch:
-        """Like :meth:`Broker.fetch`, from the leader. No batch has a codec of release 0.4."""
+        """Like :meth:`ReadBroker.fetch`, from the leader. No batch has a codec of release 0.4."""
         request = pb.FetchRequest(
             topic=topic,
             partition=partition,
@@ -269,7 +270,7 @@ class LeaderRelay:
     async def look_up(
         self, topic: str, partition: int, start: Start, topic_id: TopicId
     ) -> OffsetInfo:
-        """Like :meth:`Broker.find_offset`, from the leader."""
+        """Like :meth:`ReadBroker.find_offset`, from the leader."""
         request = pb.ListOffsetsRequest(
             topic=topic, partition=partition, start=_start_message(start), topic_id=topic_id
         )
@@ -348,7 +349,7 @@ class LeaderRelay:
         request = pb.NotesRequest(topic=topic, partition=partition, topic_id=topic_id)
 
         async def locally() -> int | None:
-            state = await self._broker.client_state(topic, partition, topic_id)
+            state = await self._broker.client_states.client_state(topic, partition, topic_id)
             return dict(state.checkpoints_of_clients).get(name)
 
         async def remotely(address: str, limit_s: float) -> int | None:
@@ -360,13 +361,15 @@ class LeaderRelay:
     async def set_checkpoint(
         self, topic: str, partition: int, name: str, offset: int, topic_id: TopicId
     ) -> None:
-        """Like :meth:`Broker.set_checkpoint`, at the leader."""
+        """Like :meth:`ClientStateHandler.set_checkpoint`, at the leader."""
         request = pb.SetCheckpointRequest(
             topic=topic, partition=partition, name=name, offset=offset, topic_id=topic_id
         )
 
         async def locally() -> None:
-            await self._broker.set_checkpoint(topic, partition, name, offset, topic_id=topic_id)
+            await self._broker.client_states.set_checkpoint(
+                topic, partition, name, offset, topic_id=topic_id
+            )
 
         async def remotely(address: str, limit_s: float) -> None:
             await self._calls.call(address, "SetCheckpoint", request, limit_s)

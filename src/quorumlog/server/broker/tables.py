@@ -569,7 +569,7 @@ class NodeTables:
     async def receive(self, request: pb.DeliverRequest) -> None:
         """Commit the parts that their target does not have yet. The first one names the target.
 
-        Raises what :meth:`table` and :meth:`Broker.produce` raise.
+        Raises what :meth:`table` and :meth:`WriteBroker.produce` raise.
         """
         first = request.parts[0]
         self._lead(first.topic, first.partition, TopicId(first.topic_id))

@@ -30,8 +30,9 @@ from quorumlog.server.access.callers import Caller, Credentials
 from quorumlog.server.access.needs import permission_of
 from quorumlog.server.access.quotas.connections import peer_at
 from quorumlog.server.access.quotas.tenants import Tenants
-from quorumlog.server.broker.following.ports import Leaders, Partitions
+from quorumlog.server.broker.following.ports import Leaders
 from quorumlog.server.broker.following.tails import SharedTails
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.http import limits
 from quorumlog.server.http.errors import error_response
 from quorumlog.server.http.events import Events
@@ -56,7 +57,7 @@ class Gateway:
         max_record_bytes: int,
         tenants: Tenants,
         admission: AdmissionControl,
-        partitions: Partitions,
+        partitions: ReadBroker,
         leaders: Leaders,
     ) -> None:
         """

@@ -21,7 +21,7 @@ from typing import Final
 from quorumlog.errors import DiskFull, NotLeader, Overloaded, QuorumlogError, UnknownTopic
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.kafka.layout import BodyFields
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.server.kafka.errors import Refusal, code_of
 from quorumlog.server.kafka.refused_batches import BatchNumber, RefusedBatches, Sender
 from quorumlog.server.kafka.wire.codes import Code
@@ -56,7 +56,7 @@ class Appender:
     Its calls must not overlap.
     """
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: WriteBroker) -> None:
         self._broker = broker
         self._refused = RefusedBatches()
 
@@ -68,7 +68,7 @@ class Appender:
         may_wait: Callable[[], bool],
         confirm: Confirm | None = None,
     ) -> "asyncio.Future[ProduceAck]":
-        """Return when the batch is in the log. The future is that of :meth:`Broker.produce`.
+        """Return when the batch is in the log. The future is that of :meth:`WriteBroker.produce`.
 
         Args:
             may_wait: returns whether to go on waiting: for room in the partition or on the disk,

@@ -13,7 +13,7 @@ The *session* (``session.py``) serves one connection. The *native* client is quo
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from functools import cached_property
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -32,6 +32,10 @@ from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.quotas.tenants import Tenants
 from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.reads import ReadBroker
+from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.writes import WriteBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.kafka.appending import Appender
 from quorumlog.server.kafka.batches.incoming import TopicRules
 from quorumlog.server.kafka.closing import Closing
@@ -81,6 +85,7 @@ class KafkaNode:
         segment_bytes: the size of the segments of a topic without a size of its own.
         tenants: the quotas of rates and connections.
         directory: the data directory, which tools show.
+        broker, reads, writes: the roles of the broker. Most requests need only the first.
         request_memory: limits the bytes of the requests that connections keep.
         fetch_sessions: limits the partitions that connections remember.
         largest_times: searches partitions for their records with the largest time.
@@ -91,7 +96,7 @@ class KafkaNode:
         topic_rules: how each topic checks and stores batches.
     """
 
-    broker: Broker
+    whole_broker: InitVar[Broker]
     gate: Gate
     limits: Limits
     cluster: Cluster
@@ -106,14 +111,22 @@ class KafkaNode:
     codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
     transactions: NodeTransactions = field(kw_only=True)
     intake: Intake = field(default_factory=Intake, kw_only=True)
+    broker: StatusBroker = field(init=False)
+    reads: ReadBroker = field(init=False)
+    writes: WriteBroker = field(init=False)
+    tables: NodeTables = field(init=False)
     request_memory: RequestMemory = field(init=False)
     groups: Coordinator = field(init=False)
     topic_rules: TopicRules = field(init=False)
 
-    def __post_init__(self) -> None:
-        self.request_memory = RequestMemory(self.broker.budgets.kafka_request_bytes)
+    def __post_init__(self, whole_broker: Broker) -> None:
+        self.broker = self.reads = self.writes = whole_broker
+        self.tables = whole_broker.tables
+        self.request_memory = RequestMemory(whole_broker.budgets.kafka_request_bytes)
         own = Credentials(is_node=True)
-        self.groups = Coordinator(self.broker, lambda: self.clients(own, CALL_TIMEOUT_S))
+        self.groups = Coordinator(
+            self.broker, self.tables, lambda: self.clients(own, CALL_TIMEOUT_S)
+        )
         self.topic_rules = TopicRules(self.broker)
 
     async def in_steps(self, steps: "Generator[None, None, T]", work: Work) -> T:
@@ -248,7 +261,7 @@ class Call:
             NotLeader: another node leads the partition.
             Refusal: the client or this node knows only an older term.
         """
-        led = self.node.broker.led(topic, partition)
+        led = self.node.reads.led(topic, partition)
         term = led.replica.core.term
         if leader_epoch > 0 and leader_epoch != term:
             code = Code.FENCED_LEADER_EPOCH if leader_epoch < term else Code.UNKNOWN_LEADER_EPOCH

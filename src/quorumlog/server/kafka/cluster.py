@@ -23,7 +23,7 @@ from quorumlog._base.ports import MemberState
 from quorumlog._shared.net.addresses import parse_address
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.kafka.departures import Departures
 from quorumlog.server.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.server.kafka.recreated import RecreatedTopics
@@ -74,7 +74,7 @@ def broker_id(node: NodeId) -> int:
 class Cluster:
     """The source of every answer that names brokers."""
 
-    def __init__(self, broker: Broker, gossip: GossipView) -> None:
+    def __init__(self, broker: StatusBroker, gossip: GossipView) -> None:
         self._broker = broker
         self._gossip = gossip
         self.leaders = Leaders(broker, gossip)

@@ -59,13 +59,13 @@ async def end_of_records(node: KafkaNode, topic: str, partition: int, offsets: r
     """The offset after the last record in ``offsets``, or their start if they have no record.
 
     ``offsets`` must end at the high watermark. Reads nothing unless the partition is compacted up
-    to there. The records of all transactions count. Raises as ``Broker.fetch``.
+    to there. The records of all transactions count. Raises as ``ReadBroker.fetch``.
     """
-    if node.broker.compacted_to(topic, partition) < offsets.stop:
+    if node.reads.compacted_to(topic, partition) < offsets.stop:
         return offsets.stop
     # A bisection. The end is at least `low`, and no record has an offset from `high` on.
     # A request for the end must not depend on the bucket, so a hole there counts as records.
-    low = max(offsets.start, node.broker.local_start(topic, partition))
+    low = max(offsets.start, node.reads.local_start(topic, partition))
     high = offsets.stop
     probe = high - 1  # almost always, this record is there
     while low < high:
@@ -96,7 +96,7 @@ async def _end_of_next_records(
     offset = offsets.start
     while offset < offsets.stop:
         await defer_if_long(Work.READ)
-        fetched = await node.broker.fetch(topic, partition, offset, STEP_BYTES, 0, isolation=_ALL)
+        fetched = await node.reads.fetch(topic, partition, offset, STEP_BYTES, 0, isolation=_ALL)
         end = outgoing.end_of_records(fetched.data)
         if end > offset:
             return end

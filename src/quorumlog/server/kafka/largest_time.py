@@ -43,8 +43,8 @@ class Source(NamedTuple):
     """The reads of one partition. Both raise OffsetOutOfRange for deleted records.
 
     Attributes:
-        spans_from: as ``Broker.time_spans``.
-        fetch_from: as ``Broker.fetch`` with a filter.
+        spans_from: as ``ReadBroker.time_spans``.
+        fetch_from: as ``ReadBroker.fetch`` with a filter.
     """
 
     spans_from: Callable[[int], Awaitable[Sequence[TimeSpan]]]

@@ -20,7 +20,7 @@ from quorumlog._base.ports import MemberState
 from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Unavailable
 from quorumlog.protocol.workers import machines_of
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.metadata.events import Change, PartitionAdded, PartitionRemoved
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.status.gossip_view import RUNNING, GossipView
@@ -60,7 +60,7 @@ NO_LEADER: Final = Leader(None, 0, frozenset())
 class Leaders:
     """What this node knows about leaders: the last survey, and the elections that it waits for."""
 
-    def __init__(self, broker: Broker, gossip: GossipView) -> None:
+    def __init__(self, broker: StatusBroker, gossip: GossipView) -> None:
         self._broker = broker
         self._gossip = gossip
         self._states = ReplicaStates({})

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import Unavailable
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.metadata.events import Change, PartitionAdded, PartitionRemoved
 
 WITHOUT_EPOCHS_S: Final = 900.0
@@ -28,7 +28,7 @@ _MAX_NAMES: Final = 10_000
 class RecreatedTopics:
     """The names that this node has seen deleted, and when they were used again."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: MetadataBroker) -> None:
         self._broker = broker
         self._deleted_s: dict[str, float] = {}
         self._recreated_s: dict[str, float] = {}

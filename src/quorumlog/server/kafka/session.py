@@ -109,9 +109,9 @@ class Session:
         # Before the holds are created, which belong to the client.
         self._client = f"kafka:{credentials.origin}:{port}" if port else id(self)
         token = CLIENT.set(self._client)
-        fetches = FetchSession(node.fetch_sessions, node.broker.response_memory)
+        fetches = FetchSession(node.fetch_sessions, node.reads.response_memory)
         CLIENT.reset(token)
-        self._peer = Peer(credentials, Appender(node.broker), fetches, closing, self._loop.time)
+        self._peer = Peer(credentials, Appender(node.writes), fetches, closing, self._loop.time)
         self._stream = stream
         self._needs_permissions = needs_permissions
         self._is_admitted = False
@@ -124,8 +124,8 @@ class Session:
         self._counted: connections.Peer | None = None
         """The entry under which the connection counts for the quota of its principal."""
         self._pacing = Pacing(node.tenants.rates, closing)
-        self._unanswered = Unanswered(stream, closing, node.broker.is_crowded)
-        self._turns = Turns(node.broker.admission, self._peer)
+        self._unanswered = Unanswered(stream, closing, node.writes.is_crowded)
+        self._turns = Turns(node.writes.admission, self._peer)
         self._admit_by_s = self._loop.time() + ADMISSION_S
         self._idle_limit = Alarm(self._idle_for_too_long)
         self._transfer_limit = Alarm(lambda: closing.begin(TimeoutError()))
@@ -346,7 +346,7 @@ class Session:
                 await self._stream.send(response)
 
     def _transfer(self, size_bytes: int) -> Transfer:
-        return Transfer(self._node.broker.response_memory, size_bytes, self._stream.abort)
+        return Transfer(self._node.reads.response_memory, size_bytes, self._stream.abort)
 
     def _take_bare_token(self, frame: bytes) -> bytes:
         """After version 0 of SaslHandshake, a frame with the node's answer means success, and the

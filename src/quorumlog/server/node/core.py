@@ -212,9 +212,7 @@ class NodeCore:
         )
         stack.push_async_callback(self.controller.close)
         self.host.journal.is_allowed = lambda: self.controller.metadata.has_level(LEVEL_0_4)
-        self.broker = Broker(
-            node_id=node_id, host=self.host, controller=self.controller, membership=membership
-        )
+        self.broker = Broker(self.host, self.controller)
 
     def scrub(self, stack: AsyncExitStack, bytes_s: int) -> None:
         """Check the logs for corruption at ``bytes_s`` bytes per second, until ``stack`` closes."""

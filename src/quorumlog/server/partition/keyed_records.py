@@ -66,7 +66,7 @@ class KeyedPartitions:
     Attributes:
         lead: finds a partition that this node leads.
         indexes: the key indexes of the partitions on this node, by their Raft groups.
-        append_records: appends a batch with versions. Raises what :meth:`Broker.produce`
+        append_records: appends a batch with versions. Raises what :meth:`WriteBroker.produce`
             raises.
         client_state: checks and raises fencing tokens.
         has_index: whether a topic has a key index, according to its settings.
@@ -145,7 +145,7 @@ class KeyedPartition:
             QueryConflict: the condition of ``query`` is not met.
             RecordIdReused: the partition has another record with one of the ids.
             MayBeForgotten: records of an earlier attempt may have been removed.
-            All errors of :meth:`Broker.append_at`.
+            All errors of :meth:`WriteBroker.append_at`.
         """
         led, index = self.led, self.index
         queries: Sequence[QueryCheck] = () if query is None else (query,)
@@ -256,8 +256,8 @@ class KeyedPartition:
     async def truncate(self, key: bytes, before_version: int, fencing_token: int = 0) -> None:
         """Delete the records of ``key`` before ``before_version``, except its newest record.
 
-        ``fencing_token`` is checked and stored as in :meth:`Broker.produce`, even if no record is
-        deleted.
+        ``fencing_token`` is checked and stored as in :meth:`WriteBroker.produce`, even if no record
+        is deleted.
 
         Raises:
             StaleFencingToken: the partition has a newer token.

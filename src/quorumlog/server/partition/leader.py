@@ -213,7 +213,13 @@ class ClientStateHandler:
     async def fence(
         self, topic: str, partition: int, token: int, topic_id: TopicId = ANY_TOPIC
     ) -> int:
-        """Raise the partition's token, and return the newest one. Raises StaleFencingToken."""
+        """Refuse appends with an older token from now on; return the newest token.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, NotLeader, InvalidArgument.
+            StaleFencingToken: the partition has a newer token.
+            OutcomeUnknown: the token may still be stored. The call can be repeated.
+        """
         check_fencing_token(token)
         led = self._lead(topic, partition, topic_id)
         newest = led.machine.latest_client_state.fencing_token
@@ -228,12 +234,24 @@ class ClientStateHandler:
         partition: int,
         name: str,
         offset: int,
-        rewind: bool,
+        rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
         consumer_id: int = 0,
     ) -> CheckpointAck:
-        """Implement :meth:`Broker.set_checkpoint`."""
+        """Store ``offset`` as the next record that ``name`` reads.
+
+        The checkpoint moves back only with ``rewind``, so a delayed request cannot undo a later
+        one. ``fencing_token`` is checked and stored as in :meth:`admit`. The leader remembers
+        ``consumer_id``, unless it is 0, and returns it to the next consumer that commits.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, NotLeader.
+            InvalidArgument: the name is invalid, or the partition has too many checkpoints.
+            OffsetOutOfRange: ``offset`` is beyond the high watermark.
+            StaleFencingToken: the partition has a newer token.
+            OutcomeUnknown: the checkpoint may still be stored. The call can be repeated.
+        """
         check_checkpoint_name(name)
         led = self._lead(topic, partition, topic_id)
         watermark = led.replica.high_watermark

@@ -1,4 +1,4 @@
-"""The arguments and results of the calls of ``Broker``."""
+"""The arguments and results of the calls of the broker."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,7 +4,7 @@ The tags of a member claim that it is a certain node. Members of other clusters,
 are no nodes (Serf agents), are ignored.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from quorumlog._base.ports import Member, Membership, MemberState
@@ -78,6 +78,9 @@ class GossipView:
         """Call ``handler`` in the event loop after a member has changed."""
         self._membership.on_change(lambda _: handler())
 
+    def members(self) -> Sequence[Member]:
+        return self._membership.members()
+
     def claims(self) -> dict[NodeId, list[Member]]:
         """The members that claim to be each node, as in :func:`claims_of`."""
         return claims_of(self._membership.members(), self._cluster_id())
@@ -102,7 +105,9 @@ class GossipView:
         return self.states().get(node) in (None, MemberState.LEFT)
 
     def ineligible(self) -> set[NodeId]:
-        """The nodes with the tag ``INELIGIBLE_TAG``."""
+        """The nodes with the tag ``INELIGIBLE_TAG``. They lost the list of the replicas that they
+        had (:mod:`quorumlog.replication.group_list`), so they get replicas only of new partitions.
+        """
         claims = self.claims().items()
         return {
             node for node, members in claims if any(INELIGIBLE_TAG in each.tags for each in members)

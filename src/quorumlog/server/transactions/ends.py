@@ -24,8 +24,9 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.transaction_keys import Ending, Target
 from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.roles.writes import WriteBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.partition.transactions import Guard
 from quorumlog.server.transactions import pending_offsets
@@ -59,8 +60,11 @@ class _SharedCall:
 class Ends:
     """The sender and the receiver of ends at one node."""
 
-    def __init__(self, broker: Broker, calls: PeerCalls, relay: LeaderRelay) -> None:
+    def __init__(
+        self, broker: WriteBroker, tables: NodeTables, calls: PeerCalls, relay: LeaderRelay
+    ) -> None:
         self._broker = broker
+        self._tables = tables
         self._calls = calls
         self._relay = relay
         self._gathering: dict[str, _SharedCall] = {}
@@ -86,7 +90,7 @@ class Ends:
             await self._send_to_group(target, message)
         elif self._broker.metadata.is_kept(RaftGroupId(target)):
             return False
-        elif not self._broker.tables.is_deleted(target):
+        elif not self._tables.is_deleted(target):
             message.raft_group = target
             await self._send_to_leader(message)
         return True
@@ -217,10 +221,9 @@ class Ends:
                 commit.cancel()  # it withdraws nothing, but asyncio would log an unread error
 
     async def _end_in_group(self, place: _Place, group: str, ends: Sequence[pb.End]) -> bool:
-        tables = self._broker.tables
-        server = await tables.served(place.topic, place.topic_id)
+        server = await self._tables.served(place.topic, place.topic_id)
         replica = server.replica
-        shared = tables.shared(server).group(group) if place.topic == SHARED_GROUPS else None
+        shared = self._tables.shared(server).group(group) if place.topic == SHARED_GROUPS else None
         # A later leader may have the offsets, or be waiting for their confirmation.
         await replica.log.confirm()
         await replica.lead()

@@ -10,8 +10,9 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.transaction_keys import Producer, Target
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.leader_relay import LeaderRelay
+from quorumlog.server.broker.roles.writes import WriteBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.transactions.coordinator import Confirmed, Coordinator, Held
 from quorumlog.server.transactions.ends import Ends
 from quorumlog.server.transactions.rules import Cause, TransactionRefused
@@ -24,10 +25,13 @@ class NodeTransactions:
     The calls raise UnknownTopic while this node knows no table of transactional ids.
     """
 
-    def __init__(self, broker: Broker, calls: PeerCalls, relay: LeaderRelay) -> None:
-        self.ends = Ends(broker, calls, relay)
+    def __init__(
+        self, broker: WriteBroker, tables: NodeTables, calls: PeerCalls, relay: LeaderRelay
+    ) -> None:
+        self.ends = Ends(broker, tables, calls, relay)
         self.wake_ups = WakeUps()
         self._broker = broker
+        self._tables = tables
         self._calls = calls
         self._relay = relay
         self._coordinator: Coordinator | None = None
@@ -42,7 +46,7 @@ class NodeTransactions:
 
     def coordinator(self, topic_id: TopicId = ANY_TOPIC) -> Coordinator:
         """The coordinator at this node's replica. Raises NotLeader, as its calls do."""
-        replica = self._broker.tables.table(KAFKA_TRANSACTIONS, topic_id).replica
+        replica = self._tables.table(KAFKA_TRANSACTIONS, topic_id).replica
         if self._coordinator is None or self._coordinator.replica is not replica:
             raise NotLeader("this node's replica of the table is not open")
         return self._coordinator

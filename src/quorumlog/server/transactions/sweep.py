@@ -20,7 +20,8 @@ from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, SHARED_GRO
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.transaction_keys import Ending
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.writes import WriteBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.groups.control import scopes_of
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.transactions.coordinator import Held
@@ -37,8 +38,11 @@ _LOGGED_CHARACTERS: Final = 300
 class Sweeper:
     """The sweeps of one node."""
 
-    def __init__(self, broker: Broker, transactions: NodeTransactions) -> None:
+    def __init__(
+        self, broker: WriteBroker, tables: NodeTables, transactions: NodeTransactions
+    ) -> None:
         self._broker = broker
+        self._tables = tables
         self._transactions = transactions
         self._seen: dict[Held, int] = {}
         """The transactions of the last sweep, each with its epoch. A group needs none."""
@@ -62,9 +66,8 @@ class Sweeper:
             for partition, transactions in self._broker.open_transactions().items()
             for opened in transactions
         }
-        tables = self._broker.tables
-        for raft_group, name in tables.names().items():
-            server = tables.server_of(raft_group)
+        for raft_group, name in self._tables.names().items():
+            server = self._tables.server_of(raft_group)
             if server is None or not server.replica.term:
                 continue
             if name == SHARED_GROUPS:
@@ -75,7 +78,7 @@ class Sweeper:
         return found
 
     async def _held_in_shared(self, server: TableServer) -> dict[Held, int]:
-        shared, state = self._broker.tables.shared(server), server.replica.state
+        shared, state = self._tables.shared(server), server.replica.state
         found = {}
         for scope in scopes_of(state):
             for transaction in transactions_in(state, scope):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.types import NodeId
 from sim.node import SimNode
@@ -24,12 +24,7 @@ def address_seen(cluster: MovingCluster, node: SimNode) -> set[str | None]:
     found = set()
     for other in cluster.nodes.values():
         if other is not node and other.host is not None and other.controller is not None:
-            broker = Broker(
-                node_id=other.node_id,
-                host=other.host,
-                controller=other.controller,
-                membership=cluster.roster.seen_by(other.process),
-            )
+            broker = MetadataBroker(other.host, other.controller)
             found.add(broker.address_of(node.node_id))
     return found
 

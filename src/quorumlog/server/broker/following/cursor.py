@@ -12,18 +12,19 @@ from quorumlog.server.partition.values import Fetch
 
 if TYPE_CHECKING:
     from quorumlog.log.key_index.search import Search
-    from quorumlog.server.broker.following.ports import Leaders, Partitions
+    from quorumlog.server.broker.following.ports import Leaders
+    from quorumlog.server.broker.roles.reads import ReadBroker
 
 
 @dataclass(slots=True)
 class PartitionCursor:
-    """What a reader reads, as ``Broker.fetch`` takes it. The reader advances ``offset``.
+    """What a reader reads, as ``ReadBroker.fetch`` takes it. The reader advances ``offset``.
 
     Attributes:
         leaders: reads what this node cannot serve. None: the client gets NotLeader instead.
     """
 
-    partitions: "Partitions"
+    partitions: "ReadBroker"
     topic: str
     partition: int
     topic_id: TopicId
@@ -42,7 +43,7 @@ class PartitionCursor:
         """Return the next batches, whose memory ``hold`` keeps until its release.
 
         It waits up to ``wait_s`` for new records, and holds no memory meanwhile. After
-        ``timeout_s`` without memory, the result has no records. Raises as ``Broker.fetch``.
+        ``timeout_s`` without memory, the result has no records. Raises as ``ReadBroker.fetch``.
         """
         hold.is_refused = False
         if hold.granted_bytes:

@@ -35,8 +35,9 @@ from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import NotLeader, QuorumlogError
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.broker.following.cursor import PartitionCursor
-from quorumlog.server.broker.following.ports import Leaders, Partitions
+from quorumlog.server.broker.following.ports import Leaders
 from quorumlog.server.broker.response_memory import UNCOUNTED_BYTES, CallHold, Hold
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.broker.translation import NO_METHODS, needs_translation, translated
 from quorumlog.server.partition.leader import LedPartition
 from quorumlog.server.partition.values import Fetch
@@ -139,7 +140,7 @@ class SharedTails(Generic[T]):
 
     def __init__(
         self,
-        partitions: Partitions,
+        partitions: ReadBroker,
         leaders: Leaders | None,
         encoder: Encoder[T],
         heartbeat_s: float,
@@ -181,7 +182,7 @@ class SharedTails(Generic[T]):
             self._end(tail)
 
     async def next(self, source: Source, offset: int) -> T | None:
-        """Join for one result. None: read it with a cursor. Raises as ``Broker.fetch``."""
+        """Join for one result. None: read it with a cursor. Raises as ``ReadBroker.fetch``."""
         waiter = _Waiter(self)
         self.join(waiter, {0: None}, source, offset)
         try:

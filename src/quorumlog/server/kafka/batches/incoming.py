@@ -38,8 +38,8 @@ from quorumlog.log.format.kafka.work import WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
 from quorumlog.log.format.loops import from_kafka
 from quorumlog.protocol.topic_config import AS_PRODUCED
-from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.kafka.settings.producing import NO_RULES, BatchRules, rules_of
 from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState
@@ -67,7 +67,7 @@ _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 class TopicRules:
     """The form and the rules of each topic, which are looked up once for all its batches."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: MetadataBroker) -> None:
         self._broker = broker
         self._metadata = broker.known_metadata
         self._known: dict[str, tuple[Form, BatchRules]] = {}

@@ -49,7 +49,8 @@ from quorumlog.protocol.names import (
     topic_of_table,
 )
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.groups.stores.shared import SharedGroup
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import limits, stored
@@ -345,9 +346,12 @@ class LedGroup:
 class Coordinator:
     """The consumer groups that this node has in memory, each with a task that ends its sessions."""
 
-    def __init__(self, broker: Broker, new_client: Callable[[], AsyncClient]) -> None:
+    def __init__(
+        self, broker: MetadataBroker, tables: NodeTables, new_client: Callable[[], AsyncClient]
+    ) -> None:
         """``new_client`` returns a client with the permissions of a node."""
         self._broker = broker
+        self._tables = tables
         self._new_client = new_client
         self._groups: dict[str, LedGroup] = {}
         self._creating: Counter[str] = Counter()
@@ -480,16 +484,15 @@ class Coordinator:
         Raises:
             NotLeader, NotFound, Unavailable, Refusal
         """
-        tables = self._broker.tables
         try:
             topic_id = self._broker.metadata.topic_id(topic_of_table(table))
-            server = await tables.served(topic_of_table(table), topic_id)
+            server = await self._tables.served(topic_of_table(table), topic_id)
         except UnknownTopic:
             await self.confirm_missing(table)
             return None
         replica = server.replica
         await replica.lead()
-        shared = tables.shared(server).group(group_in(table)) if is_shared(table) else None
+        shared = self._tables.shared(server).group(group_in(table)) if is_shared(table) else None
         if shared is not None and not await _exists(shared, replica):
             return None
         known = self.loaded(table)
@@ -535,7 +538,7 @@ class Coordinator:
     def _step(self, table: str, led: LedGroup) -> bool:
         """Remove the members whose time is over. Returns whether the group has to stay
         in memory."""
-        if self._broker.tables.table(topic_of_table(table), ANY_TOPIC).replica is not led.replica:
+        if self._tables.table(topic_of_table(table), ANY_TOPIC).replica is not led.replica:
             return False
         led.expire()
         size_bytes = led.group.size_bytes + led.seated.size_bytes

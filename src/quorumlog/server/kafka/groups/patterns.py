@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups.limits import MAX_PATTERN_BYTES
 from quorumlog.server.kafka.wire.codes import Code
@@ -33,7 +33,7 @@ class _Known:
 class Patterns:
     """The patterns that were used last at this node."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: MetadataBroker) -> None:
         self._broker = broker
         self._known: OrderedDict[str, _Known] = OrderedDict()
         self._names: frozenset[str] = frozenset()

@@ -60,7 +60,7 @@ async def _result(
 
 async def _delete(call: Call, name: str, partition: int, offset: int) -> int:
     """Delete the records before ``offset``, and return the new first offset of the partition."""
-    broker = call.node.broker
+    broker = call.node.reads
     topic = call.topic(rules.DELETE, name)
     topic_id = broker.metadata.topic_id(name)
     call.check_leader(name, partition, leader_epoch=-1)

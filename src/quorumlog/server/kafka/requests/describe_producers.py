@@ -55,7 +55,7 @@ async def _handle(call: Call, request: DescribeProducersRequest) -> DescribeProd
 async def _look_up(call: Call, topic: str, result: PartitionResponse) -> None:
     try:
         call.topic(READ, topic)
-        led = call.node.broker.led(topic, result.partition_index)
+        led = call.node.reads.led(topic, result.partition_index)
         await confirmed(led.read_barrier())
     except QuorumlogError as error:
         result.error_code, result.error_message = call.failed(error), str(error)

@@ -66,7 +66,7 @@ _MAX_DOWNLOADS: Final = 8
 _MAX_DOWNLOAD_BYTES: Final = 1024 * 1024
 """A request has this number of reads of the bucket at a time, each of about this size."""
 _DOWNLOAD_STEPS: Final = 2
-"""``Broker.fetch`` defers before and after it reads the bucket."""
+"""``ReadBroker.fetch`` defers before and after it reads the bucket."""
 
 _EARLY_READ_BYTES: Final = 1024 * 1024
 """An early read of a partition counts at least this much, because it returns whole batches."""
@@ -245,7 +245,7 @@ class _Passes:
     def __init__(self, call: Call, request: FetchRequest, reads: dict[Followed, _Read]) -> None:
         """The passes add each partition that they read to ``reads``."""
         self._call = call
-        self._broker = call.node.broker
+        self._broker = call.node.reads
         self._metadata = self._broker.known_metadata
         self._session = call.peer.fetches
         self._request = request

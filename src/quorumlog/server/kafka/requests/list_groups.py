@@ -48,7 +48,7 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
         is_group = topic.config.table and name != topic.name
         with suppress(NotLeader, NotFound):
             if is_group and _is_visible(call, name):
-                replica = call.node.broker.tables.table(topic.name, ANY_TOPIC).replica
+                replica = call.node.tables.table(topic.name, ANY_TOPIC).replica
                 await replica.lead()
                 listed.append(_listed(call, topic.name, replica.state, scope=""))
             elif topic.name == SHARED_GROUPS and topic.config.table:
@@ -62,7 +62,7 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
 
 async def _shared(call: Call) -> list[ListedGroup]:
     """Return the entries of the shared groups. Raises NotLeader if another node has them."""
-    tables = call.node.broker.tables
+    tables = call.node.tables
     shared = tables.shared(tables.table(SHARED_GROUPS, ANY_TOPIC))
     await shared.replica.lead()
     state = shared.replica.state

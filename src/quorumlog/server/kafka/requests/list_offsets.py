@@ -95,7 +95,7 @@ class _Listing:
 
     def __init__(self, call: Call, isolation_level: int) -> None:
         self._call = call
-        self._broker = call.node.broker
+        self._broker = call.node.reads
         self._isolation = holes.isolation_of(isolation_level)
         self._needs_last_record = holes.needs_last_record(call.version, isolation_level)
         self._searches = asyncio.Semaphore(_SEARCHES_AT_ONCE)

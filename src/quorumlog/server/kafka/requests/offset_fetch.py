@@ -129,7 +129,7 @@ async def _of_group(call: Call, group: str, topics: _Topics, require_stable: boo
 
 def _may_be_current(call: Call, source: Source) -> bool:
     """False if the topic of ``source`` is deleted. Another one may have its name."""
-    return not call.node.broker.tables.is_deleted(source.number)
+    return not call.node.tables.is_deleted(source.number)
 
 
 async def _named(call: Call, positions: Positions, topics: _Topics) -> _Results:

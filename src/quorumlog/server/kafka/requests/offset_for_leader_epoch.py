@@ -42,7 +42,7 @@ async def _look_up(
 ) -> None:
     """Fill ``result`` with the last epoch up to the asked one that has records, and the offset at
     which later epochs begin. A majority first has to confirm that this node still leads."""
-    broker = call.node.broker
+    broker = call.node.reads
     try:
         await defer_if_long(Work.REQUEST)
         call.topic(DESCRIBE, topic)

@@ -205,7 +205,7 @@ def _with_code(error: QuorumlogError) -> QuorumlogError:
 
 def _log_start(call: Call, topic: str, partition: int) -> int:
     """The first offset of a partition, or -1 if this node does not have it any more."""
-    broker = call.node.broker
+    broker = call.node.writes
     try:
         try:
             return start_of(broker.led(topic, partition).replica)

@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from quorumlog.log.format.kafka.layout import ALL_TIMES
-from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.roles.metadata import MetadataBroker
 from quorumlog.server.kafka.settings import definitions as names
 from quorumlog.server.kafka.settings.definitions import FOR_PRODUCERS, MAX_INT, MAX_LONG, is_valid
 
@@ -27,7 +27,7 @@ class BatchRules(NamedTuple):
 NO_RULES: Final = BatchRules()
 
 
-def rules_of(broker: Broker, topic: str) -> BatchRules:
+def rules_of(broker: MetadataBroker, topic: str) -> BatchRules:
     """The rules for a batch that arrives now. The topic need not exist."""
     metadata = broker.known_metadata
     if not metadata.has_topic(topic):

@@ -56,12 +56,12 @@ class Confirmations:
         self._guards.close()
 
     async def of(self, topic: str, partition: int, draft: Draft) -> Confirmation | None:
-        """Return what ``Broker.produce_in_transaction`` needs for a transactional ``draft``.
+        """Return what ``WriteBroker.produce_in_transaction`` needs for a transactional ``draft``.
 
         Each answer is returned once. So a further call, as after a change of the leader, asks
         again.
         """
-        broker = self._call.node.broker
+        broker = self._call.node.writes
         check_id(self._call, WRITE, self._transactional_id)
         broker.check_takes_transactions(topic)
         led = broker.led(topic, partition)
@@ -80,7 +80,7 @@ class Confirmations:
     def _others(self, draft: Draft) -> dict[int, LedPartition]:
         """The partitions of the request in which the producer of ``draft`` would open its
         transaction. Only the first call returns any."""
-        call, broker = self._call, self._call.node.broker
+        call, broker = self._call, self._call.node.writes
         topics, self._unasked = self._unasked, []
         found: dict[int, LedPartition] = {}
         for topic in topics:
