@@ -25,44 +25,26 @@ class Exclusions:
         return reasons.get(max(matches, key=len, default=""))
 
 
-def exclusions(release: str) -> Exclusions:
+def exclusions() -> Exclusions:
     entries = _read("excluded.toml")["excluded"]
 
     def reasons(key: str) -> dict[str, str]:
-        return {
-            name: entry["reason"]
-            for entry in entries
-            for line in entry.get(key, ())
-            if (name := _in_release(line, release))
-        }
+        return {name: entry["reason"] for entry in entries for name in entry.get(key, ())}
 
     return Exclusions(reasons("tests"), reasons("helpers"), tuple(reasons("except")))
 
 
-def expected_failures(release: str) -> dict[str, dict[str, str]]:
+def expected_failures() -> dict[str, dict[str, str]]:
     return {
         name: {"error": error, "reason": entry["reason"]}
-        for entry in _read("expected_failures.toml")["failure"]
-        for line, error in entry["tests"].items()
-        if (name := _in_release(line, release))
+        for entry in _read("expected_failures.toml").get("failure", ())
+        for name, error in entry["tests"].items()
     }
 
 
-def edits(release: str) -> list[tuple[str, dict[str, str]]]:
-    """The beginning of a path, and the replacements for its files."""
-    return [
-        (start, replacements)
-        for line, replacements in _read("edits.toml").items()
-        if (start := _in_release(line, release))
-    ]
-
-
-def _in_release(line: str, release: str) -> str | None:
-    """A line such as "0.4,0.5 tests/log/" holds for these releases, and "tests/log/" for all."""
-    if not line[0].isdigit():
-        return line
-    releases, _, name = line.partition(" ")
-    return name if release in releases.split(",") else None
+def edits() -> dict[str, dict[str, str]]:
+    """The replacements for the files whose path begins with each key."""
+    return _read("edits.toml")
 
 
 def _read(name: str) -> dict[str, Any]:

@@ -22,7 +22,7 @@ class Plan:
     tests: list[str]
     """The ids of the test functions to run."""
     repeated_pages: list[str]
-    """Pages whose examples run with a later release, or in the present suite."""
+    """Pages whose examples run in the present suite."""
     expected_failures: dict[str, dict[str, str]]
     """The ``error`` and the ``reason``, by the id of a test function or of one of its cases."""
     share: str
@@ -33,9 +33,7 @@ class Plan:
     def is_in_share(self, test: str) -> bool:
         from support.shares import Share  # conftest.py must be the first to import its plugins
 
-        # By its name, a file has the same share in all releases, so a share parses few files.
-        file = test.partition("::")[0].rpartition("/")[2]
-        unit = test if test.startswith(_BY_CASE) else file
+        unit = test if test.startswith(_BY_CASE) else test.partition("::")[0]
         # With the prefix, no test is in every share.
         return Share.parse(self.share).includes(f"released {unit}")
 

@@ -1,7 +1,7 @@
 """Decides which tests of a release run, and removes from its files what can no longer run."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import cache
 from typing import Final
 
@@ -11,22 +11,15 @@ from compatibility.product import Names
 from compatibility.suite import Suite, split_path
 
 RUNS: Final = "run"
-SAME: Final = "are the same in"
+SAME: Final = "are the same in the present suite"
 REMOVED: Final = "reach an internal name that no longer exists"
 
 
 class Selection:
-    """``later`` has the selections of the present tree and of later releases, the newest first."""
+    """The verdicts on the tests of ``suite``. Those that ``present`` has too run there."""
 
-    def __init__(
-        self,
-        title: str,
-        suite: Suite,
-        names: Names,
-        exclusions: Exclusions,
-        later: Sequence["Selection"] = (),
-    ) -> None:
-        self.title, self.suite, self.later = title, suite, later
+    def __init__(self, suite: Suite, present: Suite, names: Names, exclusions: Exclusions) -> None:
+        self.suite, self.present = suite, present
         self._names, self._exclusions = names, exclusions
         self._locate, self._is_broken = cache(names.locate), cache(names.is_broken)
         self._own_obstacles = cache(lambda used: list(self._examine(used)))
@@ -38,12 +31,10 @@ class Selection:
         definition = self.suite.definition(test)
         if definition is None:
             return None
-        fingerprint = self.suite.fingerprint(definition)
-        # A later test may import the same name from another module, which would hide its loss.
+        # The present test may import the same name from another module, which would hide its loss.
         paths = (each for each in self.suite.reach(definition) if isinstance(each, str))
-        for other in () if any(map(self._is_broken, paths)) else self.later:
-            if same := other._find(test, definition.code, fingerprint):
-                return f"{SAME} {other.title}: {same}"
+        if not any(map(self._is_broken, paths)) and (same := self._find_copy(test, definition)):
+            return f"{SAME}: {same}"
         return self._obstacle(definition) or RUNS
 
     def rewrite(self, tests: list[str]) -> None:
@@ -60,12 +51,11 @@ class Selection:
                     kept = [it for it in kept if not self._obstacle(it)]
                     module.path.write_text(module.rewritten(kept, self._locate), "utf-8")
 
-    def _find(self, test: str, code: str, fingerprint: set[str]) -> str | None:
-        """Return a test of this tree that can run, and is the same as one of an earlier tree."""
-        for name in self.suite.namesakes(test):
-            own = None if self._exclusions.of_test(name) else self.suite.definition(name)
-            is_same = own and own.code == code and self.suite.fingerprint(own) == fingerprint
-            if is_same and not (self.later and self._obstacle(own)):
+    def _find_copy(self, test: str, definition: Definition) -> str | None:
+        fingerprint = self.suite.fingerprint(definition)
+        for name in self.present.namesakes(test):
+            own = self.present.definition(name)
+            if own and own.code == definition.code and self.present.fingerprint(own) == fingerprint:
                 return name
         return None
 

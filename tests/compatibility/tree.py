@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Final
 
 from compatibility.definitions import Module
+from compatibility.releases import ROOT
 from compatibility.suite import python_files, split_path
 
-ROOT: Final = Path(__file__).parents[2]
 _PRODUCT: Final = ("src", "api", "log", "replication", "discovery")
 
 SHARED: Final = (
@@ -40,7 +40,7 @@ SHARED: Final = (
     "support.virtual_time",
 )
 """These modules start nodes, servers and event loops, or carry calls to them. They change with the
-internals, so all releases get the present ones."""
+internals, so the release gets the present ones."""
 
 MOVED: Final = {"arrow.conftest": "_shared.arrow.conftest"}
 """Further shared modules, which the release has under another name."""
@@ -62,10 +62,10 @@ def shared_files() -> dict[str, Path]:
     return {name: files[MOVED.get(name, name)] for name in (*names, *MOVED)}
 
 
-def edit(tree: Path, edits: list[tuple[str, dict[str, str]]]) -> None:
+def edit(tree: Path, edits: dict[str, dict[str, str]]) -> None:
     for file in tree.glob("tests/**/*.py"):
         name = file.relative_to(tree).as_posix()
-        for start, replacements in edits:
+        for start, replacements in edits.items():
             if name.startswith(start):
                 text = file.read_text("utf-8")
                 for pattern, replacement in replacements.items():

@@ -12,9 +12,10 @@ from compatibility.__main__ import MAX_LOST_TESTS, loses_few_tests
 from compatibility.lists import Exclusions, exclusions
 from compatibility.plugin import CHECKS, Plan
 from compatibility.product import Names, Source
-from compatibility.selection import REMOVED, RUNS, Selection
+from compatibility.releases import ROOT
+from compatibility.selection import REMOVED, RUNS, SAME, Selection
 from compatibility.suite import Suite
-from compatibility.tree import ROOT, edit
+from compatibility.tree import edit
 
 PRODUCT = {
     "../src/quorumlog/__init__.py": "",
@@ -57,12 +58,13 @@ def release(tmp_path_factory):
     """Makes a release with one test file, to be run against the real product."""
     present = Source(ROOT)
 
-    def make(source, helpers=HELPERS, later=(), excluded=None):
+    def make(source, helpers=HELPERS, later=None, excluded=None):
         tree = tmp_path_factory.mktemp("release")
         files = {"support/helpers.py": helpers, "a/conftest.py": CONFTEST, "a/test_a.py": source}
         write(tree, PRODUCT | files)
         names = Names(Source(tree), present, PUBLIC)
-        return Selection("9.9", Suite(tree, ()), names, Exclusions(excluded or {}), later)
+        copies = later.suite if later else Suite(tmp_path_factory.mktemp("empty"), ())
+        return Selection(Suite(tree, ()), copies, names, Exclusions(excluded or {}))
 
     return make
 
@@ -126,10 +128,10 @@ def test_a():
     ],
 )
 def test_a_missing_public_name_fails(release, line):
-    """The last one exists in another module, from which a later release imports it."""
+    """The last one exists in another module, from which the present test imports it."""
     later = release("from quorumlog import Producer as name\ndef test_a(): name")
     with pytest.raises(ImportError):
-        run(release(f"from {line} as name\ndef test_a(): name", later=[later]))
+        run(release(f"from {line} as name\ndef test_a(): name", later=later))
 
 
 @pytest.mark.parametrize(
@@ -145,27 +147,24 @@ def test_a_missing_public_name_fails(release, line):
 )
 def test_a_test_runs_once_if_all_that_it_reaches_is_the_same(release, old, new, is_same):
     later = release(WITH_HELPER.replace(old, new), HELPERS.replace(old, new))
-    verdict = release(WITH_HELPER, later=[later]).verdict(TEST)
-    assert verdict.startswith("are the same in 9.9" if is_same else RUNS)
+    verdict = release(WITH_HELPER, later=later).verdict(TEST)
+    assert verdict.startswith(SAME if is_same else RUNS)
 
 
-def test_a_test_runs_if_its_later_copy_is_excluded(release):
-    later = release(WITH_HELPER, excluded={"tests/a/": "why"})
-    assert later.verdict(TEST) == "why"
-    assert release(WITH_HELPER, later=[later]).verdict(TEST) == RUNS
+def test_an_excluded_test_has_its_reason(release):
+    assert release(WITH_HELPER, excluded={"tests/a/": "why"}).verdict(TEST) == "why"
 
 
-def test_exclusions_have_exceptions_and_releases():
-    assert exclusions("0.3").of_test("tests/log/test_scan.py::test_a")
-    assert not exclusions("0.3").of_test("tests/log/test_embedded.py::test_a")
+def test_exclusions_have_exceptions():
+    assert exclusions().of_test("tests/log/test_scan.py::test_a")
+    assert not exclusions().of_test("tests/log/test_follower.py::test_a")
     assert Exclusions({"a/": "why", "a/b/c": "race"}, exceptions=("a/b/",)).of_test("a/b/c")
-    assert exclusions("0.2").of_helper("support.fake_broker.FakeBroker")
-    assert not exclusions("0.3").of_helper("support.fake_broker.FakeBroker")
+    assert exclusions().of_helper("sim.mutant.Mutant")
 
 
 def test_an_edit_changes_only_its_files(tmp_path):
     write(tmp_path, {"a/x.py": "old(1)", "b/x.py": "old(1)"})
-    edit(tmp_path, [("tests/a/", {r"\bold\b": "new"})])
+    edit(tmp_path, {"tests/a/": {r"\bold\b": "new"}})
     assert [it.read_text() for it in sorted(tmp_path.rglob("x.py"))] == ["new(1)", "old(1)"]
 
 
