@@ -246,7 +246,7 @@ def test_close_can_be_repeated_and_ends_the_thread(cluster: HookedCluster) -> No
 def test_an_exception_in_a_with_block_fails_what_cannot_be_delivered(
     client: Client, cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumlog.client.producing.producer.LAST_DELIVERY_S", 0.01)
+    monkeypatch.setattr("quorumlog.client.producing.engine.LAST_DELIVERY_S", 0.01)
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     pending = []

@@ -12,6 +12,7 @@ import pytest
 
 import quorumlog
 from quorumlog import JSON, Closed
+from quorumlog.client.producing.engine import ProducerEngine
 from quorumlog.client.producing.producer import Producer
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from sim.mutant import Mutant
@@ -189,9 +190,9 @@ def _aborting(close):
 
 def _overtaking(ready_record):
     def mutant(self, *arguments):
-        line, self._buffer.line = self._buffer.line, {}
+        line, self.buffer.line = self.buffer.line, {}
         record = ready_record(self, *arguments)
-        self._buffer.line = line
+        self.buffer.line = line
         return record
 
     return mutant
@@ -199,14 +200,14 @@ def _overtaking(ready_record):
 
 @pytest.mark.mutants
 def test_a_buffer_that_an_exception_drops_is_found():
-    mutant = Mutant("exception drops the buffer", Producer, "_close_after_error", _aborting, 1)
+    mutant = Mutant("exception drops the buffer", ProducerEngine, "close_after_error", _aborting, 1)
     failure = mutant.failure_of(lambda: test_a_cancelled_close_loses_nothing("exception"))
     assert "instead of" in str(failure)
 
 
 @pytest.mark.mutants
 def test_a_record_that_overtakes_waiting_ones_is_found():
-    mutant = Mutant("fast path ignores the line", Producer, "_ready_record", _overtaking, 1)
+    mutant = Mutant("fast path ignores the line", ProducerEngine, "ready_record", _overtaking, 1)
     failure = mutant.failure_of(
         lambda: test_concurrent_calls_keep_their_order_through_all_waits(100_000)
     )

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorumlog._base.runtime.logger import Logger
 from quorumlog._base.runtime.tasks import shielded
 from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.placement import Placement
 from quorumlog.client.routing.routes import Routes
 from quorumlog.errors import WrongExpectedOffset
 from quorumlog.log.config import FSYNC_INTERVAL
@@ -359,8 +359,8 @@ def _id_not_refreshed(forget: Any) -> Any:
 
 
 def _partitions_not_updated(update: Any) -> Any:
-    def mutant(self: Producer, topic_id: TopicId, partitions: int) -> None:
-        if self._layout is None or self._layout.id != topic_id:
+    def mutant(self: Placement, topic_id: TopicId, partitions: int) -> None:
+        if self.layout is None or self.layout.id != topic_id:
             update(self, topic_id, partitions)
 
     return mutant
@@ -477,8 +477,8 @@ MUTANTS: Final = (
     ),
     Mutant(
         "number of partitions not updated",
-        Producer,
-        "_update_layout",
+        Placement,
+        "note_layout",
         _partitions_not_updated,
         10,
         shape=_with_recreated_topic,

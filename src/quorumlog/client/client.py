@@ -313,7 +313,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
         """
-        from quorumlog.client.producing.producer import Producer, ProducerOptions
+        from quorumlog.client.producing.options import ProducerOptions
+        from quorumlog.client.producing.producer import Producer
 
         producer = Producer(
             topic,
@@ -331,7 +332,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             ),
             lambda closed: self._outputs.producers.pop(closed, None),
         )
-        self._outputs.producers[producer] = None
+        self._outputs.producers[producer._engine] = None
         return producer
 
     async def append_at(
@@ -963,7 +964,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                         may_raise=False,
                     )
         producer: lazy.Producer[bytes] = self.producer(topic)
-        producer._limit_bytes = MAX_DELIVERY_BYTES
+        producer._engine.allow_records_of(MAX_DELIVERY_BYTES)
         return producer
 
     def _consume(

@@ -30,13 +30,13 @@ class OpenProducer(Protocol):
     """The part of a producer that its client needs."""
 
     @property
-    def _is_unfinished(self) -> bool: ...
+    def is_unfinished(self) -> bool: ...
 
-    def _send_now(self) -> "list[asyncio.Future[None]]": ...
+    def send_now(self) -> "list[asyncio.Future[None]]": ...
 
-    def _refuse(self) -> None: ...
+    def refuse(self) -> None: ...
 
-    def _give_up(self, moment: str) -> None: ...
+    def give_up(self, moment: str) -> None: ...
 
 
 class Feed(Protocol):
@@ -232,7 +232,7 @@ class OutputBarrier(ClientLosses):
         """
         for feed in list(self.feeds):
             await feed.settle()
-        pending = [each for producer in list(self.producers) for each in producer._send_now()]
+        pending = [each for producer in list(self.producers) for each in producer.send_now()]
         if pending:
             await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers
 
@@ -242,7 +242,7 @@ class OutputBarrier(ClientLosses):
         if self._close_deadline_s is None:
             self._close_deadline_s = asyncio.get_running_loop().time() + LAST_DELIVERY_S
         for producer in list(self.producers):
-            producer._refuse()
+            producer.refuse()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._close_deadline_s), self.shutdown.limit():
                 await self.settled()

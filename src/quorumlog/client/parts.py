@@ -229,7 +229,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             raise
         finally:
             for producer in self._producers:
-                producer._give_up("the client was closed")
+                producer.give_up("the client was closed")
 
     def _warn_of_losses(self, *, may_raise: bool) -> None:
         if "_outputs" in vars(self):

@@ -282,6 +282,6 @@ async def test_a_record_at_the_size_limit_becomes_a_dead_letter(cluster, client)
         await consumer.work(reject, dead_letter_topic="dead")
     assert len(await records_of(client, "dead")) == 2
     async with client.producer("dead") as producer:
-        producer._limit_bytes = 2 * MAX_RECORD_BYTES
+        producer._engine.allow_records_of(2 * MAX_RECORD_BYTES)
         with pytest.raises(RecordTooLarge):  # at the node
             await producer.send(b"x" * (MAX_RECORD_BYTES + 1000))

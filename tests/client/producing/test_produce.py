@@ -22,7 +22,8 @@ from quorumlog import (
     partition_of_key,
 )
 from quorumlog.client.blocking import record_inbox
-from quorumlog.client.producing.producer import TURN_BYTES, Producer
+from quorumlog.client.producing.engine import ProducerEngine
+from quorumlog.client.producing.producer import TURN_BYTES
 from quorumlog.errors import DuplicateSequence, InvalidBatch
 from quorumlog.types import MAX_RECORD_BYTES
 from support.hooked_cluster import HookedCluster, client_of
@@ -133,7 +134,7 @@ def test_a_loop_stores_the_same_with_and_without_its_shortcut(seed, partition_co
         rng, cluster, outcomes = Random(seed), HookedCluster(nodes=1), []
         partitions = cluster.add_topic("t", partition_count)
         async with client_of(cluster) as client:
-            client.producer("t")._services.rng.seed(seed)
+            client.producer("t")._engine.services.rng.seed(seed)
             async with client.producer("t", batch_bytes=300, buffer_bytes=1000) as producer:
                 for number in range(500):
                     rare = {"key": f"k{number}", "partition": 0, "timestamp": 7}
@@ -141,12 +142,12 @@ def test_a_loop_stores_the_same_with_and_without_its_shortcut(seed, partition_co
                     await producer.produce(b"%d" % number, outcomes.append, **arguments)
                     assert producer.buffered_bytes <= 1000
                     if rng.random() < 0.03:
-                        producer._send_now()  # as a commit does, which seals the batches
+                        producer._engine.send_now()  # as a commit does, which seals the batches
             assert producer.buffered_bytes == 0
         return outcomes, [partitions[number].values() for number in range(partition_count)]
 
     with_shortcut = run(stored())
-    monkeypatch.setattr(Producer, "_add_to_usual_batch", lambda *_: False)
+    monkeypatch.setattr(ProducerEngine, "add_to_usual_batch", lambda *_: False)
     assert run(stored()) == with_shortcut
 
 
@@ -167,7 +168,7 @@ async def test_a_loop_meets_the_checks_of_its_first_record():
         await producer.flush()
         for _ in range(2):
             await producer.produce(b"c")
-        producer._refuse()
+        producer._engine.refuse()
         with pytest.raises(Closed):
             await producer.produce(b"x")
     assert partition.values() == [b"a", b"a", b"a", b"c", b"c"]
@@ -351,14 +352,14 @@ def test_a_record_that_meets_the_close_is_refused_or_has_its_callback(cluster, c
     producer = client.producer("t")
     producer.produce(b"a", outcomes.append)
     producer.flush()
-    ready = producer._producer._ready_record
+    ready = producer._engine.ready_record
 
     def ready_then_closed(*arguments):
         record = ready(*arguments)
         (client if ends_client else producer).close()
         return record
 
-    producer._producer._ready_record = ready_then_closed
+    producer._engine.ready_record = ready_then_closed
     with pytest.raises(Closed):
         producer.produce(b"b", outcomes.append)
     assert (len(outcomes), partition.values()) == (1, [b"a"])
@@ -388,6 +389,6 @@ def test_records_that_wait_for_the_event_loop_count_as_unacknowledged(cluster, c
         assert began.wait(30)
         for _ in range(3):
             producer.produce(b"b", outcomes.append)
-        count = producer._producer._unacknowledged_records()
+        count = producer._engine.unacknowledged_records()
         may_end.set()
     assert (count, len(outcomes)) == (3, 3)

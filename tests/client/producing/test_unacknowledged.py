@@ -75,8 +75,8 @@ def test_a_warning_at_the_end_of_the_program_names_unacknowledged_records() -> N
     program = """
 from support.hooked_cluster import HookedCluster
 from quorumlog import Client
-import quorumlog.client.producing.producer
-quorumlog.client.producing.producer.LAST_DELIVERY_S = 0.01
+import quorumlog.client.producing.engine
+quorumlog.client.producing.engine.LAST_DELIVERY_S = 0.01
 cluster = HookedCluster(nodes=1)
 cluster.add_topic("t")
 client = Client(*cluster.addresses, connector=cluster)

@@ -46,15 +46,22 @@ class Target(NamedTuple):
 
 
 class StrayProducer(Protocol):
-    """The part of a producer that ``Strays`` needs. Each stray sets ``_has_strays``."""
+    """The part of a producer that ``Strays`` needs. Each stray sets ``has_strays``."""
 
-    _has_strays: bool
-    _target: Target
-    _loop: asyncio.AbstractEventLoop
+    @property
+    def has_strays(self) -> bool: ...
 
-    def _send_now(self) -> "list[asyncio.Future[None]]": ...
+    @property
+    def target(self) -> Target: ...
 
-    def _has_unawaited(self) -> bool: ...
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop: ...
+
+    def clear_strays(self) -> None: ...
+
+    def send_now(self) -> "list[asyncio.Future[None]]": ...
+
+    def has_unawaited(self) -> bool: ...
 
 
 class FailedStray(Protocol):
@@ -122,18 +129,18 @@ class Strays:
 
     # -- for producers -------------------------------------------------------------------------
 
-    def note_stored(self, producer: StrayProducer, partition: int) -> None:
-        if self._troubles and (trouble := self._troubles.get(producer._target)) is not None:
+    def note_stored(self, target: Target, partition: int) -> None:
+        if self._troubles and (trouble := self._troubles.get(target)) is not None:
             trouble.partitions.discard(partition)
             if not trouble.partitions:
-                del self._troubles[producer._target]
+                del self._troubles[target]
 
     def note_failed(
         self, producer: StrayProducer, partition: int, strays: Sequence[FailedStray]
     ) -> None:
         """A batch has failed, which had these strays."""
         with self._lock:
-            self._troubles.setdefault(producer._target, _Trouble()).partitions.add(partition)
+            self._troubles.setdefault(producer.target, _Trouble()).partitions.add(partition)
             _limit(self._troubles)
             self._collect()
             for watch in self._unjudged:
@@ -186,7 +193,7 @@ class Strays:
             await self._wait_unless_unrelated(watch, producer)
         with self._lock:
             lost = {
-                producer._target: each.error
+                producer.target: each.error
                 for producer, failures in watch.failures.items()
                 for each in failures
                 if each.error is not None and each.is_lost
@@ -212,20 +219,20 @@ class Strays:
     def _collect(self) -> None:
         """Assign the strays since the last call. Call this before the running handlers change."""
         for producer in list(self._producers):
-            if not producer._has_strays:
+            if not producer.has_strays:
                 continue
-            producer._has_strays = False
-            trouble = self._troubles.get(producer._target)
+            producer.clear_strays()
+            trouble = self._troubles.get(producer.target)
             if not self._running:
                 for watch in self._unjudged:
-                    watch.unrelated.add(producer._target)
+                    watch.unrelated.add(producer.target)
                 if trouble is not None:
                     trouble.unrelated_until_s = self._now_s() + _UNRELATED_S
             elif trouble is not None and self._now_s() < trouble.unrelated_until_s:
                 if not trouble.has_warned:
                     # Not in this thread: it holds locks, and a log handler may wait for the client.
                     with suppress(RuntimeError):  # that is closed
-                        producer._loop.call_soon_threadsafe(_warn_once, producer._target, trouble)
+                        producer.loop.call_soon_threadsafe(_warn_once, producer.target, trouble)
             else:
                 for watch in list(self._running):
                     if producer not in watch.failures:
@@ -233,7 +240,7 @@ class Strays:
                         self._unjudged.add(watch)
 
     async def _wait_unless_unrelated(self, watch: Watch, producer: StrayProducer) -> None:
-        target = producer._target
+        target = producer.target
         if self._now_s() < self._stalled_until_s.get(target, -inf):
             return
         with suppress(TimeoutError):
@@ -252,14 +259,14 @@ class Strays:
     async def _settle(self, producer: StrayProducer) -> None:
         if producer not in self._producers:
             return
-        if producer._loop is asyncio.get_running_loop():
+        if producer.loop is asyncio.get_running_loop():
             # A handler that has ended does not wait in a `send`, so that call is another's.
-            pending = producer._send_now()
-            if pending and producer._has_unawaited():
+            pending = producer.send_now()
+            if pending and producer.has_unawaited():
                 await asyncio.wait(pending)
             return
         with suppress(RuntimeError):  # its client is closed, so each record has an outcome
-            settling = asyncio.run_coroutine_threadsafe(self._settle(producer), producer._loop)
+            settling = asyncio.run_coroutine_threadsafe(self._settle(producer), producer.loop)
             settled = asyncio.wrap_future(settling)
             while not settled.done() and producer in self._producers:
                 await asyncio.wait([settled], timeout=_CHECK_S)

@@ -163,7 +163,7 @@ class Client(Coordinator):
 
     def _close_producers(self) -> None:
         """A step of its own, so that it leaves the members of groups their time to commit."""
-        if not [each for each in self._client._producers if each._is_unfinished]:
+        if not [each for each in self._client._producers if each.is_unfinished]:
             return
         # Not a future, whose lock the exception of a signal handler can leave held.
         running = threading.Lock()

@@ -21,7 +21,7 @@ from quorumlog._base.runtime.checks import many_records
 from quorumlog._base.scalars import warn_of_seconds
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import DeliveryFuture, as_delivery, current_feed
+from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier, as_delivery, current_feed
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
@@ -60,15 +60,16 @@ class SyncProducer(Handle, Generic[V]):
     def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
         self._producer = producer
         self._background = background
-        self._inbox = RecordInbox(producer, background)
-        self._outputs = producer._services.outputs
-        self._on_drop = background.on_drop(self, producer._close_dropped)
+        self._engine = producer._engine
+        self._inbox = RecordInbox(producer, self._engine, background)
+        self._outputs = self._engine.services.outputs
+        self._on_drop = background.on_drop(self, self._engine.close_dropped)
 
     def _reopen(self, fresh: Self) -> None:
-        if not self._producer._closed:
+        if not self._engine.is_closed:
             fresh._on_drop.detach()
             super()._reopen(fresh)
-            self._on_drop = self._background.on_drop(self, self._producer._close_dropped)
+            self._on_drop = self._background.on_drop(self, self._engine.close_dropped)
 
     @property
     def topic(self) -> str:
@@ -89,7 +90,7 @@ class SyncProducer(Handle, Generic[V]):
         else:
             # A closed client has delivered the records, and after a fork they are the parent's.
             with contextlib.suppress(Closed, WrongContext):
-                self._background.run(self._producer._close_after_error())
+                self._background.run(self._engine.close_after_error())
                 self._outputs.warn_of_losses(may_raise=False)
 
     def send(
@@ -197,7 +198,7 @@ class SyncProducer(Handle, Generic[V]):
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
         """
-        records = many_records(records, self._producer._options.codec)
+        records = many_records(records, self._engine.options.codec)
 
         async def queue() -> list[SyncSubmittedRun]:
             runs = await self._producer.submit_many(records, partition=partition)
@@ -220,8 +221,8 @@ class SyncProducer(Handle, Generic[V]):
         error, no further records are read, and the error is raised when every record that was sent
         is acknowledged or has failed.
         """
-        remaining = iterate(many_records(records, self._producer._options.codec))
-        feed, outer = _Feed(self._producer, partition), current_feed.get()
+        remaining = iterate(many_records(records, self._engine.options.codec))
+        feed, outer = _Feed(self._producer, self._outputs, partition), current_feed.get()
         try:
             current_feed.set(feed)
             has_more = True
@@ -231,7 +232,7 @@ class SyncProducer(Handle, Generic[V]):
             return self._background.run(feed.finish())
         except BaseException:
             feed.has_raised = True
-            if feed in self._producer._services.outputs.feeds:
+            if feed in self._outputs.feeds:
                 # Count the loss now, or it would fail the commit of a later consumer.
                 with contextlib.suppress(Closed):
                     self._background.start(feed.settle())
@@ -277,11 +278,13 @@ class _Feed(Generic[V]):
     processed. So a commit sends them first, and fails if the call has failed.
     """
 
-    def __init__(self, producer: Producer[V], partition: int | None) -> None:
+    def __init__(
+        self, producer: Producer[V], outputs: OutputBarrier, partition: int | None
+    ) -> None:
         self.unsent: deque[RecordLike | ValueItem[V]] = deque()
         self.has_raised = False
         self._topic = producer.topic
-        self._outputs = producer._services.outputs
+        self._outputs = outputs
         self._bulk = BulkSend(producer, partition)
         self._step_count = 0
         self._sending = asyncio.Lock()

@@ -17,12 +17,14 @@ from weakref import proxy
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.scalars import as_bytes, warn_of_seconds
 from quorumlog._shared.handlers.outputs import current_outputs
+from quorumlog.client.producing.accumulator import Receiver
 from quorumlog.client.producing.callbacks import (
     CallbackOutput,
     OnDelivery,
     no_callback,
     not_a_callback,
 )
+from quorumlog.client.producing.engine import ProducerEngine
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
 from quorumlog.types import V
@@ -52,11 +54,14 @@ class RecordInbox(Generic[V]):
     There is no lock: a signal handler that flushes the producer would hold it against the loop.
     """
 
-    def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
+    def __init__(
+        self, producer: Producer[V], engine: ProducerEngine, background: BackgroundLoop
+    ) -> None:
         self._producer = producer
+        self._engine = engine
         # The event loop refers to the inbox, which must not keep a dropped client alive.
         self._background: BackgroundLoop = proxy(background)
-        self._check_process = producer._services.affinity.check_process
+        self._check_process = engine.services.affinity.check_process
         self._records: deque[list[Any]] = deque()
         """Entries of record, key, partition and callback. During a close, a thread and the event
         loop can both want an entry. ``pop`` is atomic, so the one that pops the callback has it."""
@@ -64,7 +69,7 @@ class RecordInbox(Generic[V]):
         self._visit = _Visit(is_due=False)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_thread = 0
-        producer._inbox = self
+        engine.attach_inbox(self)
 
     @property
     def record_count(self) -> int:
@@ -80,7 +85,7 @@ class RecordInbox(Generic[V]):
         timestamp: datetime | int | None,
     ) -> None:
         """Implement ``SyncProducer.produce``."""
-        producer = self._producer
+        engine = self._engine
         loop = self._loop
         if loop is None or get_ident() == self._loop_thread:
             warn_of_seconds(timestamp)
@@ -91,22 +96,18 @@ class RecordInbox(Generic[V]):
             on_delivery = no_callback
         elif not callable(on_delivery):
             raise not_a_callback(on_delivery)
-        codec = producer._options.codec
+        codec = engine.options.codec
         content = value if codec is None else encoded(codec, value)
         if key is not None and type(key) is not bytes:
             key = as_bytes("a key", key)  # the program may change a bytearray after the call
         waiting_bytes = self._waiting_bytes
-        record = producer._ready_record(content, key, headers, partition, timestamp, waiting_bytes)
+        record = engine.ready_record(content, key, headers, partition, timestamp, waiting_bytes)
         has_room = waiting_bytes < MAX_WAITING_BYTES and len(self._records) < MAX_WAITING_RECORDS
         if record is not None and has_room:
-            entry = [record, key, partition, on_delivery]
-            output = None
-            outputs = current_outputs.get()
-            if outputs is None or not outputs.is_open:
-                producer._has_strays = True
-            else:
-                output = entry[_CALLBACK] = CallbackOutput(producer, on_delivery)
-                outputs.add(output)
+            receiver: Receiver = on_delivery
+            if (outputs := current_outputs.get()) is not None or not engine.has_strays:
+                receiver = engine.attribute(on_delivery, outputs)
+            entry = [record, key, partition, receiver]
             self._waiting_bytes += len(record)
             try:
                 self._records.append(entry)
@@ -116,26 +117,25 @@ class RecordInbox(Generic[V]):
                 # From a signal handler. Without a visit, later calls would overtake the record.
                 self._schedule_visit(loop)
                 raise
-            if not producer._closed:
+            if not engine.is_closed:
                 return None
             # The producer may have emptied the inbox for the last time before the record arrived.
             try:
                 entry.pop(_CALLBACK)
             except IndexError:
                 return None  # the event loop has taken the record
-            if output is not None:
-                output.end(None)  # the call below raises instead
+            if isinstance(receiver, CallbackOutput):
+                receiver.end(None)  # the call below raises instead
         warn_of_seconds(timestamp)
         return self._background.run(
-            producer._add_waiting(content, key, headers, partition, timestamp, on_delivery)
+            engine.add_waiting(content, key, headers, partition, timestamp, on_delivery)
         )
 
     def empty(self) -> None:
         """In the event loop: add the records to the batches of the producer."""
         self._waiting_bytes = 0
-        producer = self._producer
         take = self._records.popleft
-        add = producer._add
+        add = self._engine.add
         # Only those that are here now, because threads may add records as fast as this takes them.
         for _ in range(len(self._records)):
             entry = take()
@@ -144,7 +144,6 @@ class RecordInbox(Generic[V]):
             except IndexError:
                 continue  # its thread has taken it back
             record, key, partition = entry
-            producer._buffer.size_bytes += len(record)
             add(record, key, partition, on_delivery)
 
     async def _produce(
@@ -161,7 +160,7 @@ class RecordInbox(Generic[V]):
         await self._producer.produce(
             value, on_delivery, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
-        if self._producer._tracer is None:  # otherwise each record needs its span
+        if self._engine.tracer is None:  # otherwise each record needs its span
             self._loop_thread = get_ident()
             self._loop = asyncio.get_running_loop()
 
@@ -177,5 +176,5 @@ class RecordInbox(Generic[V]):
 
     def _on_visit(self, visit: _Visit) -> None:
         visit.is_due = False
-        if not self._producer._closed:
+        if not self._engine.is_closed:
             self.empty()

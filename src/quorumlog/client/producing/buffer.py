@@ -27,7 +27,8 @@ class _Entry(NamedTuple):
 
 
 class Buffer:
-    """A record that finds no line and enough space needs no call: it is added to ``size_bytes``."""
+    """``size_bytes`` counts the unacknowledged records. The engine adds to it directly, so that a
+    record that finds no line and enough space needs no call."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -35,6 +36,7 @@ class Buffer:
         self.line: OrderedDict[object, _Entry | None] = OrderedDict()
         """The places of the calls. None: the call is not ready."""
         self._is_closed = False
+        self._on_empty: Callable[[], object] | None = None
 
     @contextmanager
     def place(self) -> Iterator[object]:
@@ -51,8 +53,8 @@ class Buffer:
     async def admit(
         self, place: object, size_bytes: int, add: Callable[[], object], *, is_last: bool = True
     ) -> None:
-        """Take ``size_bytes`` and call ``add``, once ``place`` is first and there is space. With
-        ``is_last``, that gives up the place. Raises Closed.
+        """Call ``add``, which takes ``size_bytes``, once ``place`` is first and there is space.
+        With ``is_last``, that gives up the place. Raises Closed.
 
         If this is cancelled, ``add`` may have been called, but is not called later.
         """
@@ -69,16 +71,21 @@ class Buffer:
             with self.place() as place, suppress(Closed):
                 await self.admit(place, 0, lambda: None)
 
-    def note_space(self) -> None:
-        """Call this after ``size_bytes`` has fallen, if there is a line."""
-        first = next(iter(self.line.values()))
-        if first is not None:
+    def release(self, size_bytes: int) -> None:
+        """Free the space of a batch that was acknowledged or has failed."""
+        self.size_bytes -= size_bytes
+        if self.line and (first := next(iter(self.line.values()))) is not None:
             # Not now: the caller is a sender, in the middle of a change of its batches.
             first.admitted.get_loop().call_soon(self._advance)
+        if self._on_empty is not None and not self.size_bytes:
+            on_empty, self._on_empty = self._on_empty, None
+            on_empty()
 
-    def close(self) -> None:
-        """Fail the calls in the line, and all later ones."""
+    def close(self, on_empty: Callable[[], object]) -> None:
+        """Fail the calls in the line, and all later ones. If there are records, ``on_empty`` is
+        called when the last one is released."""
         self._is_closed = True
+        self._on_empty = on_empty if self.size_bytes else None
         for entry in self.line.values():
             if entry is not None and not entry.admitted.done():
                 entry.admitted.set_exception(Closed("this producer is closed"))
@@ -93,7 +100,6 @@ class Buffer:
                 del self.line[place]
             else:
                 self.line[place] = None
-            self.size_bytes += entry.size_bytes
             entry.add()
             entry.admitted.set_result(None)
 

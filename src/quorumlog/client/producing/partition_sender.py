@@ -9,7 +9,7 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from time import perf_counter
-from typing import Final, Protocol
+from typing import Any, Final
 
 from quorumlog._base.runtime.affinity import Affinity
 from quorumlog._base.runtime.backoff import Backoff
@@ -18,10 +18,13 @@ from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier
 from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
+from quorumlog.client.producing.batch_limit import BatchLimit
 from quorumlog.client.producing.batch_queue import BatchQueue
-from quorumlog.client.producing.callbacks import DueCallbacks
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
+from quorumlog.client.producing.options import ProducerOptions
+from quorumlog.client.producing.outcomes import Outcomes
+from quorumlog.client.producing.placement import Placement
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.retry import Outages, can_retry
 from quorumlog.client.routing.routes import Routes, TopicLayout
@@ -43,7 +46,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import Wait
-from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.protocol.wire_errors import error_from
 
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
@@ -74,55 +77,6 @@ class SenderServices:
     outages: Outages
 
 
-class SenderOwner(Protocol):
-    """The producer of a sender. The sender calls it in the event loop."""
-
-    @property
-    def _bound_to(self) -> TopicId:
-        """The id of the only topic that this producer may write to. ``ANY_TOPIC``: any topic that
-        has the name."""
-        ...
-
-    @property
-    def _callbacks(self) -> DueCallbacks: ...
-
-    @property
-    def _identities(self) -> Identities: ...
-
-    @property
-    def _batch_bytes(self) -> int:
-        """The limit of a new batch."""
-        ...
-
-    def _throttled(self) -> None:
-        """A quota has held a batch."""
-        ...
-
-    def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
-        """A node has reported which topic has the name, or its number of partitions."""
-        ...
-
-    def _acknowledged(self, topic_id: TopicId) -> None:
-        """The topic has accepted the first batch of a sender."""
-        ...
-
-    def _released(self, size_bytes: int) -> None:
-        """A batch was acknowledged or has failed, and no longer takes space in the buffer."""
-        ...
-
-    def _sealed(self, partition: int) -> None:
-        """A batch of ``partition`` was closed for further records."""
-        ...
-
-    def _batch_stored(self, partition: int, batch: ProducerBatch) -> None:
-        """A batch was acknowledged."""
-        ...
-
-    def _batch_failed(self, partition: int, batch: ProducerBatch, error: QuorumlogError) -> None:
-        """A batch has failed, and its futures have the error."""
-        ...
-
-
 class PartitionSender:
     """The sender for one partition of one producer. It offers its batches to the link to the
     leader, which takes them when it sends, and calls back with the answers.
@@ -137,22 +91,26 @@ class PartitionSender:
         topic: str,
         partition: int,
         services: SenderServices,
-        owner: SenderOwner,
-        delivery_timeout_s: float,
-        compression_level: int | None,
-        fencing_token: int,
+        options: ProducerOptions[Any],
+        placement: Placement,
+        batch_limit: BatchLimit,
+        identities: Identities,
+        outcomes: Outcomes,
     ) -> None:
         self._topic = topic
         self._partition = partition
         self._services = services
-        self._owner = owner
-        self._delivery_timeout_s = delivery_timeout_s
-        self._fencing_token = fencing_token
+        self._placement = placement
+        self._batch_limit = batch_limit
+        self._identities = identities
+        self._outcomes = outcomes
+        self._delivery_timeout_s = options.delivery_timeout_s
+        self._fencing_token = options.fencing_token or 0
         self._loop = asyncio.get_running_loop()
         self._topic_id = ANY_TOPIC
         """The topic that the waiting batches are for; ``ANY_TOPIC`` before the first lookup."""
         self._is_acknowledged = False
-        self.queue = BatchQueue(compression_level)
+        self.queue = BatchQueue(options.compression_level if options.compression else None)
         self._link: ProduceLink | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._wait: Wait | None = None
@@ -185,7 +143,7 @@ class PartitionSender:
         # Behind a waiting batch, the open one could not be sent any sooner.
         if self.queue.open is not None and not self.queue.waiting:
             self.queue.seal()
-            self._owner._sealed(self._partition)
+            self._placement.note_sealed(self._partition)
         self._advance()
         return self._barriers.setdefault(self._batch_number, self._loop.create_future())
 
@@ -206,13 +164,13 @@ class PartitionSender:
         now_s = self._loop.time()
         if queue.open is not None:
             queue.seal()
-            self._owner._sealed(self._partition)
+            self._placement.note_sealed(self._partition)
         elif not queue.in_flight and not queue.waiting:
             self._progress_s = now_s
             self._services.outages.begin(self)
         self._batch_number += 1
         queue.open = ProducerBatch(
-            now_s + self._delivery_timeout_s, self._owner._batch_bytes, self._batch_number
+            now_s + self._delivery_timeout_s, self._batch_limit.size_bytes, self._batch_number
         )
         self._advance()
         return queue.open
@@ -250,7 +208,7 @@ class PartitionSender:
         is_sealing = batch is queue.open
         identity = queue.take(batch)
         if is_sealing:
-            self._owner._sealed(self._partition)
+            self._placement.note_sealed(self._partition)
         elif queue.waiting:
             self._advance()
         request.topic = self._topic
@@ -291,7 +249,7 @@ class PartitionSender:
         while in_flight and (first_answer := in_flight[0].answer) is not None:
             if isinstance(first_answer, pb.ProduceResponse):
                 if partitions := first_answer.topic_partitions:
-                    self._owner._update_layout(self._topic_id, partitions)
+                    self._placement.note_layout(self._topic_id, partitions)
                 self._acknowledge(first_answer.base_offset, first_answer.timestamp_ms)
             elif isinstance(first_answer, DuplicateSequence):
                 # The log has the batch from an earlier attempt, at an offset that is not known.
@@ -308,7 +266,7 @@ class PartitionSender:
     def throttled(self, delay_s: float) -> None:
         if self._wait is not None:
             self._wait.heard()
-        self._owner._throttled()
+        self._batch_limit.note_throttled()
         self._postpone(delay_s)
 
     def _postpone(self, delay_s: float) -> None:
@@ -352,23 +310,23 @@ class PartitionSender:
                     address, error = missing
                     missing = None
                     await services.leader_calls.note_failure(
-                        self._topic, self._partition, address, error, self._owner._bound_to
+                        self._topic, self._partition, address, error, self._placement.bound_to
                     )
                 leader = await services.routes.leader(
-                    self._topic, self._partition, avoid, self._owner._bound_to
+                    self._topic, self._partition, avoid, self._placement.bound_to
                 )
                 self._use_topic(await services.routes.identify(self._topic))
                 # Last, because failed batches reset the identity, also during the search.
                 if self.queue.identity is None:
-                    identities = self._owner._identities
-                    self.queue.adopt(await identities.unused_in(self._topic_id, self._partition))
+                    identity = await self._identities.unused_in(self._topic_id, self._partition)
+                    self.queue.adopt(identity)
                 self._link = services.links.to(leader)
             except QuorumlogError as failure:
                 self._last_error = failure
                 if isinstance(failure, PartitionOutOfRange):
                     # The topic was created again, with fewer partitions.
                     topic_id = services.routes.topic_id(self._topic)
-                    self._owner._update_layout(topic_id, failure.partitions)
+                    self._placement.note_layout(topic_id, failure.partitions)
                 if not can_retry(failure):
                     self._fail_batches(self.queue.give_up_all(failure))
                 delay_s = self._backoff.next_s()
@@ -381,8 +339,8 @@ class PartitionSender:
     def _use_topic(self, layout: TopicLayout) -> None:
         """Continue in the topic that has the name now."""
         before = self._topic_id
-        self._topic_id = self._owner._bound_to or layout.id
-        self._owner._update_layout(layout.id, layout.partitions)
+        self._topic_id = self._placement.bound_to or layout.id
+        self._placement.note_layout(layout.id, layout.partitions)
         if before not in (ANY_TOPIC, self._topic_id):
             self._is_acknowledged = False
             error = self._services.routes.changed_id(self._topic, before, self._topic_id)
@@ -402,13 +360,10 @@ class PartitionSender:
         if not self._is_acknowledged:
             self._is_acknowledged = True
             self._services.routes.was_used(self._topic, self._topic_id)
-            self._owner._acknowledged(self._topic_id)
-        self._owner._released(batch.size_bytes)
+            self._placement.note_accepted(self._topic_id)
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
-        self._owner._batch_stored(self._partition, batch)
-        if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
-            self._owner._callbacks.add(calls, self._loop)
+        self._outcomes.batch_stored(self._partition, batch, base_offset, timestamp_ms, self._loop)
         if self._barriers:
             self._end_barriers()
 
@@ -463,13 +418,11 @@ class PartitionSender:
 
     def _fail_batches(self, lost: list[tuple[ProducerBatch, QuorumlogError]]) -> None:
         self._note_outcome()
+        self._placement.note_failed()
         for batch, error in lost:
-            self._owner._released(batch.size_bytes)
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
-            if calls := batch.fail(error):
-                self._owner._callbacks.add(calls, self._loop)
-            self._owner._batch_failed(self._partition, batch, error)
+            self._outcomes.batch_failed(self._partition, batch, error, self._loop)
         self._end_barriers()
 
     def _set_timer(self) -> None:

@@ -25,14 +25,14 @@ class Submitter(Protocol):
     """The part of a producer that is needed here."""
 
     @property
-    def _loop(self) -> asyncio.AbstractEventLoop: ...
+    def loop(self) -> asyncio.AbstractEventLoop: ...
 
     @property
-    def _is_unfinished(self) -> bool: ...
+    def is_unfinished(self) -> bool: ...
 
-    async def _deliver(self) -> None: ...
+    async def deliver_last(self) -> None: ...
 
-    def _take_loss_report(self, moment: str) -> str | None: ...
+    def take_loss_report(self, moment: str) -> str | None: ...
 
 
 def watch(submitter: Submitter) -> None:
@@ -42,7 +42,7 @@ def watch(submitter: Submitter) -> None:
 
 def warn_of_dropped(submitter: Submitter) -> None:
     """Warn now, because ``submitter`` is garbage and will not see the end of the program."""
-    if report := submitter._take_loss_report("the event loop ended with an open producer"):
+    if report := submitter.take_loss_report("the event loop ended with an open producer"):
         warn_of_loss(report, may_raise=False)
 
 
@@ -58,14 +58,14 @@ def _submitters_of(process_id: int) -> WeakSet[Submitter]:
 
 def _finish_all() -> None:
     submitters = _submitters_of(os.getpid())
-    unfinished = [each for each in list(submitters) if each._is_unfinished]
+    unfinished = [each for each in list(submitters) if each.is_unfinished]
     submitters.clear()
     reports = {}
     try:
         for each in unfinished:
-            if each._loop.is_running():
+            if each.loop.is_running():
                 with suppress(RuntimeError):  # it has just been closed
-                    reports[each] = asyncio.run_coroutine_threadsafe(_finish(each), each._loop)
+                    reports[each] = asyncio.run_coroutine_threadsafe(_finish(each), each.loop)
         concurrent.futures.wait(reports.values(), LAST_DELIVERY_S + _REPORT_S)
     finally:
         for each in unfinished:
@@ -73,14 +73,14 @@ def _finish_all() -> None:
             if future is not None and future.done() and not future.cancelled():
                 report = future.result()
             else:
-                report = each._take_loss_report("the program exited without closing the producer")
+                report = each.take_loss_report("the program exited without closing the producer")
             if report is not None:
                 warn_of_loss(report, may_raise=False)
 
 
 async def _finish(submitter: Submitter) -> str | None:
-    await submitter._deliver()
-    return submitter._take_loss_report("the program exited")
+    await submitter.deliver_last()
+    return submitter.take_loss_report("the program exited")
 
 
 before_program_end(_finish_all)
