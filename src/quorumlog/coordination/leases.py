@@ -71,7 +71,6 @@ class AsyncLease(KeepsFormerNames):
         """Whether a loss cancels the ``async with`` block."""
         self._port = port
         self._phase: float | None = None
-        """Leases with the same phase, from 0 to 1, and time to live are renewed together."""
         self._renewed_s = sent_s
         """When the last confirmed renewal of this object was sent."""
         self._external = port.renew_externally(id, self.ttl_s)
@@ -127,6 +126,10 @@ class AsyncLease(KeepsFormerNames):
             self._call(callback)
         else:
             self._on_loss.append(callback)
+
+    def _renew_in_phase(self, phase: float) -> None:
+        """Leases with the same ``phase``, from 0 to 1, and time to live are renewed together."""
+        self._phase = phase
 
     def _until_renewal_s(self) -> float:
         if self._phase is None:

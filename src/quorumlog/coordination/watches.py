@@ -48,6 +48,10 @@ class AsyncWatch(Generic[V]):
     async def __aexit__(self, *error: object) -> None:
         """There is nothing to release."""
 
+    def _lengthen_polls(self, hold_s: float) -> None:
+        """For a watch in a node, whose long polls pass no proxy."""
+        self._hold_s = hold_s
+
     def __aiter__(self) -> Self:
         return self
 

@@ -50,7 +50,7 @@ class SyncGroupTransaction(Outputs):
         self._background = background
 
     def __enter__(self) -> Self:
-        self._member.has_open_transaction |= not self._is_done
+        self._note_open()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
@@ -66,13 +66,17 @@ class SyncGroupTransaction(Outputs):
             AssignmentLost, UnknownTopic, InvalidArgument: nothing was written.
             OutcomeUnknown: no answer within the time limit. All or nothing was written.
         """
-        self._member.has_open_transaction |= not self._is_done
+        self._note_open()
         return self._background.run(self._commit())
 
     def abort(self) -> None:
         """Write nothing. The consumer continues at the positions that the group has."""
-        self._member.has_open_transaction |= not self._is_done
+        self._note_open()
         self._background.run(self._abort())
+
+    def _note_open(self) -> None:
+        if not self._is_done:
+            self._member.note_transaction_opened()
 
 
 class SyncGroupConsumer(SyncRecordSource[V]):

@@ -177,7 +177,6 @@ class Member(Generic[V]):
         generation: grows when records that the program has got can no longer be committed.
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
-        has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
         commits_automatically: with ``auto_commit_s``, until :meth:`end_automatic_commits`.
     """
 
@@ -191,7 +190,7 @@ class Member(Generic[V]):
         self.now_s = services.tables.clock.monotonic_s
         self.wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
         self.cursor: RecordCursor[V] = self.wakeup.cursor
-        self.has_open_transaction = self.is_at_end = False
+        self._has_open_transaction = self.is_at_end = False
         self._on_request: Callable[[], None] | None = None
         """Tells ``work`` that an operator has redriven records, or wants one skipped."""
         self._unchecked: dict[Owned, None] = {}
@@ -1123,6 +1122,23 @@ class Member(Generic[V]):
         self.mark_processed()
         self.known_generation = self.generation
         self._outputs.skip_all()
+
+    def note_transaction_opened(self) -> None:
+        """A thread has begun a transaction, whose commit or abort an exception may prevent."""
+        self._has_open_transaction = True
+
+    def note_transaction_ended(self) -> None:
+        """The commit or abort of a transaction has arrived in the event loop."""
+        self._has_open_transaction = False
+
+    @property
+    def transaction_generation(self) -> int | None:
+        """The ``generation`` in which a new transaction can commit.
+
+        None if an exception has kept the last transaction from ending. A new one would commit its
+        inputs without their outputs, so it must fail.
+        """
+        return None if self._has_open_transaction else self.known_generation
 
     def rewind(self) -> None:
         """Continue at the positions that the group has."""

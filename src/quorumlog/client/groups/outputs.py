@@ -25,11 +25,7 @@ class Outputs:
             )
         self._member = member
         self._work = member.work
-        self._generation: int | None = member.known_generation
-        if member.has_open_transaction:
-            # An exception has kept the last transaction from ending. This one would commit its
-            # inputs without their outputs, so it must fail.
-            self._generation = None
+        self._generation = member.transaction_generation
         self._transaction = member.table.transaction()._untraced()
         self._outgoing = hooks.tracer.outgoing()
         self._is_done = False
@@ -71,7 +67,7 @@ class Outputs:
         if self._is_done:
             raise InvalidArgument("this transaction has ended: begin a new one")
         self._is_done, member = True, self._member
-        member.has_open_transaction = False
+        member.note_transaction_ended()
         with self._outgoing.send():
             if self._work is not None:
                 await self._work.runner.finish_current()
@@ -85,7 +81,7 @@ class Outputs:
 
     async def _abort(self) -> None:
         if not self._is_done:
-            self._member.has_open_transaction = False
+            self._member.note_transaction_ended()
             self._is_done = True
             if self._work is None:  # otherwise the outcome of the handler decides
                 self._member.rewind()

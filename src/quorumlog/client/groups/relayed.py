@@ -9,7 +9,7 @@ from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.groups.jobs import Delivery
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.owned import Owned
-from quorumlog.client.groups.session import Outcome, Session
+from quorumlog.client.groups.session import Outcome, ReadAheadBudget, Session
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import AssignmentLost
@@ -24,15 +24,15 @@ _PHASES: Final = 8
 """The groups of one phase share a flush. All at once would hold up the event loop."""
 
 
-def relay_session(session: Session) -> None:
+def relay_session(session: Session, budget: ReadAheadBudget) -> None:
     """Make the session of a queue member as cheap as a :class:`RelayedMember` while it is idle."""
-    session.hold_s = _HOLD_S
+    session.begin_relaying(budget, _HOLD_S)
     _renew_with_group(session.lease, session.group)
 
 
 def _renew_with_group(lease: AsyncLease, group: str) -> None:
     """Simultaneous renewals share one call and one batch."""
-    lease._phase = crc32(group.encode()) % _PHASES / _PHASES
+    lease._renew_in_phase(crc32(group.encode()) % _PHASES / _PHASES)
 
 
 class RelayedMember(Member[Any]):
@@ -80,7 +80,7 @@ class RelayedMember(Member[Any]):
 
     def _watch_seat(self, seat: str, revision: int) -> AsyncWatch[bytes]:
         watch = super()._watch_seat(seat, revision)
-        watch._hold_s = _HOLD_S
+        watch._lengthen_polls(_HOLD_S)
         return watch
 
     async def _follow(self, lease: AsyncLease, seat: str, revision: int) -> None:

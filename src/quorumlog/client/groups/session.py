@@ -99,7 +99,6 @@ class Session:
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
         has_lost_outcomes: the session has ended before the cluster had confirmed all outcomes.
-        budget, hold_s: a node sets them for the members that it runs.
     """
 
     def __init__(
@@ -120,8 +119,8 @@ class Session:
         self._reads_ahead = reads_ahead
         self.received: deque[tuple[pb.Job, int]] = deque()
         self.error: QuorumlogError | None = None
-        self.budget: ReadAheadBudget | None = None
-        self.hold_s = HOLD_S
+        self._budget: ReadAheadBudget | None = None
+        self._hold_s = HOLD_S
         self._port = port
         self.group = group
         self._topic = topic
@@ -152,6 +151,12 @@ class Session:
         after_failure(self._receiving, self._end)
         self._start_settling()
         lease.on_loss(self._on_lease_lost)
+
+    def begin_relaying(self, budget: ReadAheadBudget, hold_s: float) -> None:
+        """A node runs this member for a caller: read ahead within ``budget``, in long polls of
+        ``hold_s``."""
+        self._budget = budget
+        self._hold_s = hold_s
 
     def want(self) -> None:
         """Call this when a handler begins to wait, or has taken a record."""
@@ -185,7 +190,7 @@ class Session:
                 lease=self.lease.id,
                 sequence=self._sequence,
                 max_records=min(count, MAX_OPERATIONS),
-                wait_ms=int(self.hold_s * 1000),
+                wait_ms=int(self._hold_s * 1000),
             )
             try:
                 response = await self._call("Receive", request, pb.ReceiveResponse)
@@ -196,8 +201,8 @@ class Session:
                 self._sequence += 1
                 self._leader_can_postpone = response.can_postpone
                 self.received.extend([(job, sequence) for job in response.jobs[:]])
-                if self.budget is not None:
-                    self.budget.add(sequence, response.ByteSize())
+                if self._budget is not None:
+                    self._budget.add(sequence, response.ByteSize())
                 asyncio.get_running_loop().call_later(_UNUSED_S, self._give_back, sequence)
                 self._on_records()
                 await asyncio.sleep(0)  # the handlers take their records first
@@ -205,11 +210,11 @@ class Session:
 
     def _wanted_count(self) -> int:
         waiting, ahead = self._waiting(), self._recently_settled()
-        if self.budget is not None:
-            if not self.budget.has_room():
+        if self._budget is not None:
+            if not self._budget.has_room():
                 ahead = 0
             elif waiting:
-                ahead = max(ahead, self.budget.further_count())
+                ahead = max(ahead, self._budget.further_count())
         return waiting + ahead - len(self.received)
 
     def _recently_settled(self) -> int:
@@ -232,8 +237,8 @@ class Session:
         self._release_taken()
 
     def _release_taken(self) -> None:
-        if self.budget is not None:
-            self.budget.release_before(self.received[0][1] if self.received else self._sequence)
+        if self._budget is not None:
+            self._budget.release_before(self.received[0][1] if self.received else self._sequence)
 
     def settle(
         self, job: pb.Job, sequence: int, outcome: Outcome, outputs: JobOutputs | None = None

@@ -175,7 +175,7 @@ class RetentionReconciler:
         name, config, replica, machine = partition
         limits = config.retention
         if not limits.is_limited:
-            machine.needs_purge = False
+            machine.withdraw_purge_request()
         if not limits.is_limited and machine.log_start.offset == 0:
             return False
         segments, damage = await replica.trimmer.segments_before_damage()
@@ -245,7 +245,7 @@ class RetentionReconciler:
         at_most = find_deletable(parts, limits, is_older, stable_offset)
         counts_bytes = Reason.BYTES in at_most.reasons and machine.transactions.is_used
         if at_most.offset <= first or not (counts_bytes or Reason.RECORDS in at_most.reasons):
-            machine.needs_purge = False
+            machine.withdraw_purge_request()
             return _Expiry(parts, at_most)
 
         # Imported here, because most nodes count nothing.
@@ -264,7 +264,10 @@ class RetentionReconciler:
         deletable = find_deletable(counted, limits, is_older, stable_offset, newest_from)
         kept_bytes = _size_from(deletable.offset, parts)
         factor = 1.0 if replica.is_low_on_space else _PURGE_FACTOR
-        machine.needs_purge = kept_bytes > factor * _size_from(at_most.offset, parts)
+        if kept_bytes > factor * _size_from(at_most.offset, parts):
+            machine.request_purge()
+        else:
+            machine.withdraw_purge_request()
         return _Expiry(parts, deletable, not counts.is_late)
 
     async def _start_of_newest(

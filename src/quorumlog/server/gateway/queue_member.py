@@ -41,8 +41,7 @@ class QueueMember:
         session = self._session = self._queue._session
         if session is None:
             raise AssignmentLost(self._queue.group)
-        relay_session(session)
-        session.budget = _ReadAhead(self._stream)
+        relay_session(session, _ReadAhead(self._stream))
         self._stream.begin(self._deliver(session))
         await session.raise_at_end()
 

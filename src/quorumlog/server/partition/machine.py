@@ -91,8 +91,7 @@ class PartitionMachine:
         self.epochs = LeaderEpochs()
         self.traffic = Traffic()
         self._counted: CountedBlocks | None = None
-        self.needs_purge = False
-        """At the leader: retention would delete much more if aborted records counted."""
+        self._needs_purge = False
         self.selections = Selections()
         self.watchers = Watchers()
         """Told of each committed batch, and when the replica stops leading or closes."""
@@ -142,6 +141,17 @@ class PartitionMachine:
         itself.
         """
         return self._appended_client_state or self.client_state
+
+    @property
+    def needs_purge(self) -> bool:
+        """At the leader: retention would delete much more if aborted records counted."""
+        return self._needs_purge
+
+    def request_purge(self) -> None:
+        self._needs_purge = True
+
+    def withdraw_purge_request(self) -> None:
+        self._needs_purge = False
 
     def command_appended(self, command: ClientStateCommand) -> None:
         """At the leader: call this after ``command`` was appended."""
