@@ -239,8 +239,19 @@ def test_6_4_1_each_heartbeat_that_a_majority_answers_renews_it() -> None:
 
 def test_6_4_1_a_minority_does_not_renew_the_lease() -> None:
     core = settled(FIVE)
-    core.receive(A, answer(1, 1, 1), 0.0)
-    assert core.lease_index(0.0) is None
+    for peer in (A, B):
+        core.receive(peer, answer(1, 1, 1), 0.0)
+    now = CONFIG.heartbeat_s
+    core.tick(now)
+    asked = round_of(core.take_ready(), A)
+    assert asked == 2
+
+    core.receive(A, answer(1, 1, asked), now)
+    assert core.lease_index(LEASE - 0.001) == 1
+    assert core.lease_index(LEASE) is None
+
+    core.receive(B, answer(1, 1, asked), now)  # which makes a majority
+    assert core.lease_index(LEASE) == 1
 
 
 def test_6_4_1_a_leader_that_sent_timeout_now_has_no_lease_in_that_term() -> None:
