@@ -2,12 +2,13 @@
 
 import asyncio
 import random
+import threading
 from collections import Counter, defaultdict
 from datetime import timedelta
 
 import pytest
 
-from quorumlog import JSON, RetryLater, StaleFencingToken
+from quorumlog import JSON, RetryLater, StaleFencingToken, connect
 from quorumlog._shared.handlers import read_ahead
 from quorumlog.client.consuming import budget
 from quorumlog.eventstore import NewEvent
@@ -218,6 +219,97 @@ async def test_a_seek_keeps_an_earlier_record_that_waits_for_its_retry(cluster, 
     consumer = reader(client)
     await work_for(60, consumer, handle, concurrency=2)
     assert calls == [0, 1, 3, 99, 0, 2]
+
+
+@both_kinds
+@pytest.mark.parametrize("second_offset", [6, 7, 9])
+@on_nodes(1)
+async def test_a_seek_skips_nothing_that_another_handler_has_sought_back_to(
+    cluster, client, kind, second_offset
+):
+    await fill(client, 10)
+    seeks, handled = {5: 5, 6: second_offset}, []
+    has_second_begun, has_first_sought = asyncio.Event(), asyncio.Event()
+
+    async def handle(record):
+        if (offset := seeks.pop(record.offset, None)) is None:
+            handled.append(record.offset)
+        elif record.offset == 5:
+            await has_second_begun.wait()
+            await consumer.seek("in", 0, offset)
+            has_first_sought.set()
+            await asyncio.sleep(1)
+        else:
+            has_second_begun.set()
+            await has_first_sought.wait()
+            await consumer.seek("in", 0, offset)
+
+    consumer = reader(client, kind)
+    await work_for(60, consumer, handle, concurrency=2)
+    assert sorted(handled) == list(range(10))
+
+
+def test_a_seek_in_a_thread_skips_nothing_that_another_handler_has_sought_back_to():
+    unseen, handled = {5, 6}, []
+    has_second_begun, has_first_sought, has_second_sought = (threading.Event() for _ in range(3))
+
+    def handle(record):
+        if record.offset not in unseen:
+            handled.append(record.offset)
+            return
+        unseen.remove(record.offset)
+        if record.offset == 5:
+            assert has_second_begun.wait(30)
+            consumer.seek(0, 5)
+            has_first_sought.set()
+            assert has_second_sought.wait(30)
+        else:
+            has_second_begun.set()
+            assert has_first_sought.wait(30)
+            consumer.seek(0, 6)
+            has_second_sought.set()
+
+    with connect("memory:") as client:
+        client.create_topic("in")
+        with client.producer("in") as producer:
+            producer.send_many([(str(n), b"") for n in range(10)])
+        with client.consumer("in", group="g", follow=False) as consumer:
+            consumer.work(handle, concurrency=2)
+    assert sorted(handled) == list(range(10))
+
+
+@both_kinds
+@on_nodes(1)
+async def test_a_late_seek_back_repeats_only_what_it_asks_for(cluster, client, kind):
+    await fill(client, 10)
+    seeks, calls = {2: 2, 6: 6}, []
+
+    async def handle(record):
+        calls.append(record.offset)
+        if (offset := seeks.pop(record.offset, None)) is not None:
+            await asyncio.sleep(offset)
+            await consumer.seek("in", 0, offset)
+
+    consumer = reader(client, kind)
+    await work_for(60, consumer, handle, concurrency=3)
+    assert [calls.count(offset) for offset in range(10)] == [1, 1, 2, 2, 2, 2, 2, 3, 3, 3]
+
+
+@both_kinds
+@on_nodes(1)
+async def test_the_last_seek_of_one_handler_counts(cluster, client, kind):
+    await fill(client, 10)
+    calls = []
+
+    async def handle(record):
+        calls.append(record.offset)
+        if record.offset == 2:
+            await consumer.seek("in", 0, 0)
+            await consumer.seek("in", 0, 8)
+
+    consumer = reader(client, kind)
+    await work_for(60, consumer, handle)
+    assert calls == [0, 1, 2, 8, 9]
 
 
 @pytest.mark.parametrize("kind", ["group", "queue"])

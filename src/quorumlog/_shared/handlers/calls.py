@@ -41,6 +41,7 @@ class Call:
         has_lost_strays: the records are repeated, because of a loss outside the handler's context.
         is_cut_off: one of its partitions was given up, so its error says nothing.
         void_from: by partition, the offset from which its records have left the window.
+        overtaken: the partitions in which a seek from elsewhere repeats its present input.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Call:
         self.committed_count = self.finished_count = 0
         self.duration_s = self._called_s = 0.0
         self.void_from: dict[Hashable, float] = {}
+        self.overtaken: tuple[Hashable, ...] = ()
         self._source = source
         self._strays = source.client.strays
         self._stop = stop
@@ -95,6 +97,12 @@ class Call:
         lot = Lot(runs)
         lot.remove_if(lambda run, offset: offset >= self.void_from.get(run.partition, inf))
         return lot.runs
+
+    def note_other_seek(self, partition: Hashable, offset: int) -> None:
+        """Another handler, or the program, has moved ``partition`` to ``offset``."""
+        for run in part_of(self.runs, 0, self.begun_count):
+            if run.partition == partition and any(each >= offset for each in run.offsets):
+                self.overtaken = tuple({*self.overtaken, partition})
 
     def keys(self) -> list[Run]:
         """Its records with their keys, which the runs of a single lane do not have."""

@@ -215,6 +215,19 @@ class RecordRunner:
             backlog.set_paused(partitions, is_paused)
         self._dispatch()
 
+    def limit_seek(self, partition: Hashable, offset: int, position: int) -> int:
+        """Return where a seek to ``offset`` may continue. The source is at ``position``.
+
+        After a seek back, the handlers of later records still run, which a loop would not have
+        called yet. Their seeks must not pass the records that are due again.
+        """
+        outputs = current_outputs.get()
+        with self._dispatcher:
+            if not any(it.outputs is outputs and partition in it.overtaken for it in self._calls):
+                return offset
+            begun_end = self._gaps.begun_ends([partition], self._calls)[partition]
+            return min(offset, max(begun_end, self._source.window.committable(partition, position)))
+
     def note_seek(self, partition: Hashable, offset: int) -> None:
         """The source continues at ``offset``. Below that, the records that have begun and their
         gaps stay, because a loop would have handled them before it came to seek."""
@@ -223,6 +236,8 @@ class RecordRunner:
             end = min(offset, self._gaps.begun_ends([partition], self._calls)[partition])
             for call in self._calls:
                 call.void_from[partition] = min(end, call.void_from.get(partition, inf))
+                if call.outputs is not current_outputs.get():
+                    call.note_other_seek(partition, offset)
             backlog.discard({partition: end})
             self._source.window.truncate(partition, end)
         self._dispatch()

@@ -412,7 +412,8 @@ class Consumer(StandaloneSource[V]):
         self._check_open()
         self._reader_of(partition)  # raises for a partition that this consumer does not read
         offsets = await self._find_all({partition: start})
-        self._reader_set.seek(partition, offsets[partition])
+        offset = self._reader_set.limit_seek(partition, offsets[partition])
+        self._reader_set.seek(partition, offset)
 
     def _move(self, topic: str, partition: int, offset: int) -> None:
         self._reader_set.move(partition, offset)

@@ -60,6 +60,13 @@ class ReaderSet(Generic[K, V]):
         if self._on_moved is not None:
             self._on_moved(key)
 
+    def limit_seek(self, key: K, offset: int) -> int:
+        """Return the offset for :meth:`seek`, which ``work`` may lower (``Runner.limit_seek``)."""
+        work, reader = self._wakeup.work, self._readers[key]
+        if work is None:
+            return offset
+        return work.runner.limit_seek((reader.topic, reader.partition), offset, reader.next_offset)
+
     def seek(self, key: K, offset: int) -> None:
         """As :meth:`move`, at the program's request."""
         self.move(key, offset)

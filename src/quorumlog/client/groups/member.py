@@ -966,6 +966,7 @@ class Member(Generic[V]):
             )
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
+        offset = self._readers.limit_seek(place, offset)
         self._check_again(owned, offset)
         owned.finished = NO_RANGES
         self._readers.seek(place, offset)
