@@ -262,9 +262,9 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 ##@ Measure
 
 .PHONY: bench
-bench: setup ## Measure all figures of the README and the manual, in over an hour: ONLY=directory, busy, decisions, peers, records, loads, mixed, memory, overload, capacity, stalls, grown, scale, eventstore, first_loads, aged, coordination, partitions, workers, log, handlers, failing_handlers, plain, rebalance, relay or soak
+bench: setup ## Measure all figures of the README and the manual, in over an hour: ONLY=directory, busy, decisions, peers, records, loads, mixed, further_loads, neighbours, memory, overload, capacity, stalls, grown, scale, eventstore, first_loads, aged, coordination, partitions, workers, log, handlers, failing_handlers, plain, rebalance, relay or soak
 	@# What cannot be installed is skipped, with a message.
-	-$(if $(filter busy decisions peers records loads mixed rebalance,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
+	-$(if $(filter busy decisions peers records loads further_loads mixed rebalance,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 .PHONY: speed

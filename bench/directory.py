@@ -1,6 +1,9 @@
 """An event store in a directory, against SQLite by hand and with the library ``eventsourcing``.
 
 ``python -m bench.directory ROW...`` measures single rows once, and publishes nothing.
+
+Readers compare the rows with each other, and the speed of a virtual machine can double within a
+minute. So the runs of all rows take turns, not only the two sides of one row.
 """
 
 import argparse
@@ -12,13 +15,15 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Final
+from threading import Barrier
+from typing import Any, Final
 
 import quorumlog
 from bench.commands import (
@@ -43,11 +48,9 @@ from quorumlog.protocol.shared_directory import Signature, signature
 _ACCOUNTS: Final = 100
 """Those that all processes together visit in turn."""
 _COLD_STREAMS: Final = 3000
-_DURATION_S: Final = 3.0
+_DURATION_S: Final = 1.0
 _SCRIPT_RUNS: Final = 3
 """Runs of a script for each round, because one takes only about a second."""
-_ON_REQUEST: Final = ("subscription", "kill-node", "kill-both", "memory")
-"""These rows are not published, so they are measured only by their names."""
 _ON_EXCLUSIVE: Final = partial(on_directory, exclusive=True)
 _DATA: Final = {"amount": 100, "note": "x" * 64}
 _SPAWN: Final = multiprocessing.get_context("spawn")
@@ -75,13 +78,37 @@ connection.close()
 """
 
 
+@dataclass(frozen=True)
+class _Comparison:
+    """The runs of a row, and its figure from what they have returned in each round."""
+
+    own: Callable[[], Any]
+    peer: Callable[[], Any]
+    figure: Callable[[Sequence[Any], Sequence[Any]], Figure]
+
+
+_Row = Callable[[ExitStack, Path, Scale], _Comparison]
+"""Prepares a comparison in a new directory. The stack keeps its processes."""
+
+
 def measure_directory(directory: Path, scale: Scale) -> list[Figure]:
-    """Each row has a new directory."""
-    rows = _rows()
-    return [rows[name](directory / name, scale) for name in rows if name not in _ON_REQUEST]
+    return _measure([*_command_rows(), *_script_rows()], directory, scale)
 
 
-def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
+def _measure(names: Sequence[str], directory: Path, scale: Scale) -> list[Figure]:
+    figures = []
+    script_rounds = scale.repeats * scale.count(_SCRIPT_RUNS)
+    for rows, rounds in ((_command_rows(), scale.repeats), (_script_rows(), script_rounds)):
+        with ExitStack() as stack:
+            compared = [rows[it](stack, directory / it, scale) for it in names if it in rows]
+            os.sync()  # or the first runs would wait for what the preparations have written
+            runs = in_turns(rounds, *(run for each in compared for run in (each.own, each.peer)))
+        figures += [each.figure(runs[2 * n], runs[2 * n + 1]) for n, each in enumerate(compared)]
+    others = _unpublished_rows()
+    return figures + [others[it](directory / it, scale) for it in names if it in others]
+
+
+def _command_rows() -> dict[str, _Row]:
     return {
         "exclusive": partial(_recent_streams, _ON_EXCLUSIVE, "exclusive"),
         "exclusive-cold": _exclusive_cold,
@@ -90,9 +117,20 @@ def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
         "execute-4": partial(_commands, Work.EXECUTE, 4, "1 x"),
         "load-1": partial(_commands, Work.LOAD_AND_APPEND, 1, "0.33 x"),
         "load-4": partial(_commands, Work.LOAD_AND_APPEND, 4, "0.6 x"),
+    }
+
+
+def _script_rows() -> dict[str, _Row]:
+    return {
         "script-shared": partial(_script, "", "it starts a node", "at most 8 x"),
         "script-exclusive": partial(_script, "?exclusive=1", "exclusive", "at most 8 x"),
         "script-second": _second_script,
+    }
+
+
+def _unpublished_rows() -> dict[str, Callable[[Path, Scale], Figure]]:
+    """These compare nothing, and are measured only by their names."""
+    return {
         "subscription": _subscription,
         "kill-node": partial(_failover, kills_both=False),
         "kill-both": partial(_failover, kills_both=True),
@@ -100,29 +138,36 @@ def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
     }
 
 
-def _recent_streams(opener: Opener, store: str, path: Path, scale: Scale) -> Figure:
-    work, accounts = Work.LOAD_AND_APPEND, scale.count(_ACCOUNTS)
-    with _SPAWN.Manager() as manager, ProcessPoolExecutor(1, _SPAWN) as pool:
-        size = manager.Barrier(1), accounts, _DURATION_S * scale.factor
-        on_node = Round(opener, path, work, *size)
-        on_file = Round(on_eventsourcing, path.with_suffix(".db"), work, *size)
-        own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
-    return _against_eventsourcing(store, "recently used", own, peer)
+def _processes(stack: ExitStack, count: int) -> tuple[Executor, Barrier]:
+    """A pool, and a barrier that its processes can share."""
+    barrier = stack.enter_context(_SPAWN.Manager()).Barrier(count)
+    return stack.enter_context(ProcessPoolExecutor(count, _SPAWN)), barrier
 
 
-def _exclusive_cold(path: Path, scale: Scale) -> Figure:
+def _recent_streams(
+    opener: Opener, store: str, stack: ExitStack, path: Path, scale: Scale
+) -> _Comparison:
+    pool, start = _processes(stack, 1)
+    work = Work.LOAD_AND_APPEND, start, scale.count(_ACCOUNTS), _DURATION_S * scale.factor
+    return _Comparison(
+        partial(Round(opener, path, *work).run, pool),
+        partial(Round(on_eventsourcing, path.with_suffix(".db"), *work).run, pool),
+        partial(_against_eventsourcing, store, "recently used"),
+    )
+
+
+def _exclusive_cold(stack: ExitStack, path: Path, scale: Scale) -> _Comparison:
     streams = new_streams(scale.count(_COLD_STREAMS))
     on_node = ColdRound(_ON_EXCLUSIVE, path, streams)
     on_file = ColdRound(on_eventsourcing, path.with_suffix(".db"), streams)
-    with ProcessPoolExecutor(1, _SPAWN) as pool:
-        for each in (on_node, on_file):
-            pool.submit(each.fill, scale.repeats).result()
-        own, peer = in_turns(
-            scale.repeats,
-            lambda: pool.submit(on_node.run).result(),
-            lambda: pool.submit(on_file.run).result(),
-        )
-    return _against_eventsourcing("exclusive", "in no cache", own, peer)
+    pool = stack.enter_context(ProcessPoolExecutor(1, _SPAWN))
+    for each in (on_node, on_file):
+        pool.submit(each.fill, scale.repeats).result()
+    return _Comparison(
+        lambda: pool.submit(on_node.run).result(),
+        lambda: pool.submit(on_file.run).result(),
+        partial(_against_eventsourcing, "exclusive", "in no cache"),
+    )
 
 
 def _against_eventsourcing(
@@ -144,22 +189,32 @@ def _against_eventsourcing(
     )
 
 
-def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -> Figure:
+def _commands(
+    work: Work, processes: int, goal: str, stack: ExitStack, path: Path, scale: Scale
+) -> _Comparison:
     """:mod:`bench.commands` describes the work."""
-    accounts, database = scale.count(_ACCOUNTS // processes), path.with_suffix(".db")
+    database = path.with_suffix(".db")
     create_database(database)
-    with (
-        quorumlog.connect(path) as client,
-        on_sqlite(database, work) as command,
-        _SPAWN.Manager() as manager,
-        ProcessPoolExecutor(processes, _SPAWN) as pool,
-    ):
-        client.list_topics()  # starts the node, which then serves all rounds
-        command("open")  # otherwise the last connection of each round would delete the WAL file
-        size = manager.Barrier(processes), accounts, _DURATION_S * scale.factor
-        on_node = Round(on_directory, path, work, *size, _serving(path).process)
-        on_file = Round(on_sqlite, database, work, *size)
-        own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
+    _keep_served(stack, path)
+    # Otherwise the last connection of each round would delete the WAL file.
+    stack.enter_context(on_sqlite(database, work))("open")
+    pool, start = _processes(stack, processes)
+    size = start, scale.count(_ACCOUNTS // processes), _DURATION_S * scale.factor
+    return _Comparison(
+        partial(Round(on_directory, path, work, *size, _serving(path).process).run, pool),
+        partial(Round(on_sqlite, database, work, *size).run, pool),
+        partial(_against_sqlite, work, processes, goal),
+    )
+
+
+def _keep_served(stack: ExitStack, path: Path) -> None:
+    """Start the node of a directory, which then serves all rounds."""
+    stack.enter_context(quorumlog.connect(path)).list_topics()
+
+
+def _against_sqlite(
+    work: Work, processes: int, goal: str, own: Sequence[Cost], peer: Sequence[Cost]
+) -> Figure:
     own_rates = [each.commands_per_s for each in own]
     peer_rates = [each.commands_per_s for each in peer]
     client_cpu = microseconds(median(each.program_cpu_s for each in own))
@@ -175,11 +230,18 @@ def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -
     )
 
 
-def _script(options: str, situation: str, goal: str, path: Path, scale: Scale) -> Figure:
+def _script(
+    options: str, situation: str, goal: str, stack: ExitStack, path: Path, scale: Scale
+) -> _Comparison:
     run_own = partial(_run_script, _SCRIPT, f"file:{path}{options}")
     run_peer = partial(_run_script, _SQLITE_SCRIPT, f"{path}.db")
     in_turns(1, run_own, run_peer)  # creates the directory and the file
-    own, peer = in_turns(scale.repeats * scale.count(_SCRIPT_RUNS), run_own, run_peer)
+    return _Comparison(run_own, run_peer, partial(_against_sqlite_script, situation, goal))
+
+
+def _against_sqlite_script(
+    situation: str, goal: str, own: Sequence["_ScriptTimes"], peer: Sequence["_ScriptTimes"]
+) -> Figure:
     own_s, peer_s = [each.elapsed_s for each in own], [each.elapsed_s for each in peer]
     return Figure(
         "A script that appends one event to an existing store",
@@ -192,10 +254,9 @@ def _script(options: str, situation: str, goal: str, path: Path, scale: Scale) -
     )
 
 
-def _second_script(path: Path, scale: Scale) -> Figure:
-    with quorumlog.connect(path) as client:
-        client.list_topics()  # starts the node
-        return _script("", "another program has the directory open", "250 ms", path, scale)
+def _second_script(stack: ExitStack, path: Path, scale: Scale) -> _Comparison:
+    _keep_served(stack, path)
+    return _script("", "another program has the directory open", "250 ms", stack, path, scale)
 
 
 @dataclass(frozen=True)
@@ -290,7 +351,7 @@ def _seconds(work: Callable[[], object]) -> float:
 
 
 def main() -> None:
-    rows = _rows()
+    rows = [*_command_rows(), *_script_rows(), *_unpublished_rows()]
     parser = argparse.ArgumentParser(prog="python -m bench.directory", description=__doc__)
     parser.add_argument("rows", nargs="+", choices=rows, metavar="row", help=", ".join(rows))
     parser.add_argument("--factor", type=float, default=1.0, help="scale the work by this factor")
@@ -300,7 +361,7 @@ def main() -> None:
     # Not in /tmp, which may be in memory, where a sync costs nothing.
     Path(".run").mkdir(exist_ok=True)
     with TemporaryDirectory(dir=".run") as directory:
-        figures = [rows[name](Path(directory, name), scale) for name in options.rows]
+        figures = _measure(options.rows, Path(directory), scale)
     print(render(figures, scale).text)
 
 

@@ -4,6 +4,7 @@ import shutil
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +17,9 @@ from bench.failing_handlers import measure_failing_handlers
 from bench.figures import Figure, Scale
 from bench.grown.measure import measure_grown
 from bench.handlers import measure_handlers
-from bench.loads.measure import measure_loads
+from bench.loads.measure import FURTHER, MAIN, measure_loads
 from bench.memory.measure import measure_memory
-from bench.mixed.measure import measure_mixed
+from bench.mixed.measure import measure_mixed, measure_neighbours
 from bench.one_address import measure_one_address
 from bench.overload.measure import measure_overload
 from bench.partitions import measure_partitions
@@ -68,8 +69,10 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "decisions": measure_decisions,
     "peers": measure_peers,
     "records": measure_records,
-    "loads": measure_loads,
+    "loads": partial(measure_loads, MAIN),
     "mixed": measure_mixed,
+    "further_loads": partial(measure_loads, FURTHER),
+    "neighbours": measure_neighbours,
     "overload": measure_overload,
     "memory": measure_memory,
     "capacity": measure_capacity,

@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 from bench.loads import tables
-from bench.loads.measure import CELLS, RESULTS, measure
+from bench.loads.measure import FURTHER, MAIN, measure
 from bench.loads.results import Results
 from bench.loads.systems import SYSTEMS
 from bench.report import publish
@@ -16,7 +16,7 @@ from bench.report import publish
 
 def main() -> None:
     systems = [system.name for system in SYSTEMS]
-    loads = list(dict.fromkeys(load.name for _, load in CELLS))
+    loads = list(dict.fromkeys(load.name for _, load in MAIN.cells + FURTHER.cells))
     parser = argparse.ArgumentParser(prog="python -m bench.loads", description=__doc__)
     parser.add_argument(
         "--systems", nargs="+", choices=systems, default=[], help="measure these systems first"
@@ -25,20 +25,29 @@ def main() -> None:
         "--loads", nargs="+", choices=loads, default=loads, help="only under these loads"
     )
     parser.add_argument(
-        "--results", type=Path, default=RESULTS, help=f"use this file, not {RESULTS}"
+        "--further", action="store_true", help="use the part further_loads instead of loads"
     )
+    parser.add_argument("--results", type=Path, help="use this file instead of the one in .run")
     parser.add_argument("--no-publish", action="store_true", help="leave the pages alone")
     options = parser.parse_args()
-    if not options.systems and not options.results.exists():
-        parser.error(f"there is no {options.results}: name the systems to measure with --systems")
+    plan = FURTHER if options.further else MAIN
+    path = options.results or plan.results
+    if not options.systems and not path.exists():
+        parser.error(f"there is no {path}: name the systems to measure with --systems")
 
-    chosen = [it for it in CELLS if it[0].name in options.systems and it[1].name in options.loads]
-    results = Results(options.results)
-    RESULTS.parent.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=RESULTS.parent) as directory:
+    chosen = [
+        (system, load)
+        for system, load in plan.cells
+        if system.name in options.systems and load.name in options.loads
+    ]
+    if options.systems and not chosen:
+        parser.error("this part gives none of these loads to these systems: see --further")
+    results = Results(path)
+    plan.results.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=plan.results.parent) as directory:
         measure(chosen, Path(directory), results)
 
-    for place, report in tables.reports(results).items():
+    for place, report in tables.reports(results, plan.place).items():
         print(report.text)
         if not options.no_publish:
             publish(place, report)

@@ -6,11 +6,14 @@ they write the time of its acknowledgement or delivery into shared memory under 
 """
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from bench.loads.traffic import PROBE, Protocol, Schedule, Times, number_in, value_of
+from bench.peers.jetstream import stream_of
+from bench.peers.system import START_LIMIT_S
 
 GROUP: Final = "readers"
 
@@ -37,7 +40,7 @@ async def _send_on_schedule(schedule: Schedule, times: Times, send: Callable[[in
         due = times.due_now()
         for number in range(sent, due):
             await send(number)
-        sent = due
+        sent = max(sent, due)
         await asyncio.sleep(times.pause_s(sent))
     await asyncio.Event().wait()
 
@@ -135,11 +138,17 @@ def _read_kafka(schedule: Schedule, times: Times) -> None:
             times.deliver(number_in(message.value()))
 
 
-async def _connect_to_nats(schedule: Schedule) -> Any:
+async def _nats_streams(schedule: Schedule) -> dict[str, Any]:
+    """The stream of each partition, and a connection to its leader, which saves a hop.
+
+    The schedule has the address of each partition's leader, or of the only server.
+    """
     import nats
 
-    servers = [f"nats://{address}" for address in schedule.addresses]
-    return await nats.connect(servers, dont_randomize=True)
+    (topic,) = schedule.topics
+    connections = {each: await nats.connect(f"nats://{each}") for each in set(schedule.addresses)}
+    leaders = zip(range(schedule.partitions), itertools.cycle(schedule.addresses))
+    return {stream_of(topic, number): connections[address] for number, address in leaders}
 
 
 async def _send_jetstream(schedule: Schedule, times: Times) -> None:
@@ -152,20 +161,25 @@ async def _send_jetstream(schedule: Schedule, times: Times) -> None:
             times.acknowledge(int(reply.subject.rpartition(".")[2]))
 
     def send(number: int) -> Any:
-        subject = subjects[number % len(subjects)]
-        return connection.publish(subject, value_of(number), f"{inbox}.{number}")
+        stream, connection = streams[number % len(streams)]
+        return connection.publish(stream, value_of(number), f"{inboxes[connection]}.{number}")
 
-    (topic,) = schedule.topics
-    subjects = [f"{topic}.{partition}" for partition in range(schedule.partitions)]
-    connection = await _connect_to_nats(schedule)
-    inbox = connection.new_inbox()
-    await connection.subscribe(f"{inbox}.*", cb=answered)
-    for subject in subjects:
-        await connection.publish(subject, value_of(PROBE), f"{inbox}.{PROBE}")
+    streams = list((await _nats_streams(schedule)).items())
+    inboxes = {connection: connection.new_inbox() for _, connection in streams}
+    for connection, inbox in inboxes.items():
+        await connection.subscribe(f"{inbox}.*", cb=answered)
+    for stream, connection in streams:
+        await connection.publish(stream, value_of(PROBE), f"{inboxes[connection]}.{PROBE}")
     await _send_on_schedule(schedule, times, send)
 
 
 async def _read_jetstream(schedule: Schedule, times: Times) -> None:
+    streams = await _nats_streams(schedule)
+    await asyncio.gather(*(_follow_stream(times, *each) for each in streams.items()))
+    await asyncio.Event().wait()
+
+
+async def _follow_stream(times: Times, stream: str, connection: Any) -> None:
     """With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more."""
     received = 0
 
@@ -178,16 +192,16 @@ async def _read_jetstream(schedule: Schedule, times: Times) -> None:
         if received % _PULL == 0:
             await connection.publish(pull, b"%d" % _PULL, inbox)
 
-    (topic,) = schedule.topics
-    pull = f"$JS.API.CONSUMER.MSG.NEXT.{topic}.{GROUP}"
-    connection = await _connect_to_nats(schedule)
-    await connection.jetstream().add_consumer(
-        topic, durable_name=GROUP, ack_policy="none", mem_storage=True, num_replicas=1
+    pull = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{GROUP}"
+    await connection.jetstream(timeout=START_LIMIT_S).add_consumer(
+        stream, durable_name=GROUP, ack_policy="none", mem_storage=True, num_replicas=1
     )
     inbox = connection.new_inbox()
     await connection.subscribe(inbox, cb=receive)
-    await connection.publish(pull, b"%d" % (2 * _PULL), inbox)
-    await asyncio.Event().wait()
+    # A pull is lost if it arrives before this server has learned of the consumer on another.
+    while not received:  # the probe
+        await connection.publish(pull, b"%d" % (2 * _PULL), inbox)
+        await asyncio.sleep(_IDLE_POLL_S)
 
 
 NATIVE: Final = Protocol(

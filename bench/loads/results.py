@@ -30,6 +30,8 @@ class Result:
     steady: SteadyFigures | None = None
     tools: ToolFigures | None = None
     problem: str = ""
+    runs: int = 1
+    """Of a steady load: the figures are their medians."""
     ended: str = field(default_factory=_now)
     """In UTC."""
     machine: str = field(default_factory=machine)

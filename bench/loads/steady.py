@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import math
 import os
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -15,13 +16,11 @@ from bench.loads.traffic import Protocol, Schedule, Traffic, connected
 from bench.peers.processes import cpu_s, server_pids, servers_memory_bytes
 from bench.slow_disk import SlowDisk
 
-RUNS: Final = 3
-RUN_S: Final = 7.0
-"""The runs follow each other without a pause. quorumlog empties its journal every 10 s, so this
-happens in at least two of them, and shows in the median."""
+RUN_S: Final = 10.0
+"""quorumlog empties its journal every 10 s, so a shorter run could miss that work."""
 
-LEAD_IN_S: Final = 2.0
-"""The records of the first seconds are not measured."""
+LEAD_IN_S: Final = 1.0
+"""The records of this time are not measured."""
 
 MOST_BEHIND_S: Final = 5.0
 """A system whose group is further behind does not carry the load, which then ends."""
@@ -45,8 +44,8 @@ class SteadyLoad:
 
     records_per_s: int
     partitions: int
-    seconds: float = RUNS * RUN_S
-    """Of all runs together."""
+    seconds: float = RUN_S
+    """Of one run."""
     on_slow_disk: bool = False
 
     @property
@@ -62,11 +61,20 @@ class SteadyLoad:
 
 ONE_PARTITION: Final = SteadyLoad(2_000, 1)
 MANY_PARTITIONS: Final = SteadyLoad(2_000, 100)
+ONE_BUSY_PARTITION: Final = SteadyLoad(10_000, 1)
 HIGH_RATE: Final = SteadyLoad(10_000, 100)
 LOW_RATE: Final = SteadyLoad(200, 100)
 SLOW_DISK: Final = SteadyLoad(10_000, 100, on_slow_disk=True)
 MOST_PARTITIONS: Final = SteadyLoad(10_000, 1_000, on_slow_disk=True)
-LOADS: Final = (LOW_RATE, ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, SLOW_DISK, MOST_PARTITIONS)
+LOADS: Final = (
+    LOW_RATE,
+    ONE_PARTITION,
+    MANY_PARTITIONS,
+    ONE_BUSY_PARTITION,
+    HIGH_RATE,
+    SLOW_DISK,
+    MOST_PARTITIONS,
+)
 
 
 @dataclass(frozen=True)
@@ -96,14 +104,14 @@ class _Totals(NamedTuple):
 
 
 async def measure(
-    load: SteadyLoad, nodes: Nodes, system: System, disk: SlowDisk | None
+    load: SteadyLoad, nodes: Nodes, system: System, disk: SlowDisk | None, round_number: int = 0
 ) -> SteadyFigures:
-    """``disk`` is slow while the schedule runs.
+    """One run. ``disk`` is slow while the schedule runs.
 
     Raises:
         TrafficFailed: a record was refused or did not arrive.
     """
-    topic = f"{system.name}-{load.name}"
+    topic = f"{system.name}-{load.name}-{round_number}"
     addresses = await nodes.create(topic, load.partitions, on_disk=system.on_disk)
     lead_in_s = min(LEAD_IN_S, load.seconds)
     schedule = Schedule(
@@ -133,24 +141,40 @@ async def measure(
     )
     if not is_carried:
         return figures
-    begin, each = (
-        round(lead_in_s * load.records_per_s),
-        int(load.seconds * load.records_per_s) // RUNS,
-    )
-    runs = [range(begin + run * each, begin + (run + 1) * each) for run in range(RUNS)]
-    acknowledged_s = [traffic.times.to_acknowledgement_s(run) for run in runs]
-    delivered_s = [traffic.times.to_delivery_s(run) for run in runs]
+    measured = range(round(lead_in_s * load.records_per_s), schedule.records)
+    acknowledged_s = traffic.times.to_acknowledgement_s(measured)
+    delivered_s = traffic.times.to_delivery_s(measured)
     return replace(
         figures,
-        acknowledged_p50_ms=_median_ms(acknowledged_s, 50),
-        acknowledged_p99_ms=_median_ms(acknowledged_s, 99),
-        delivered_p50_ms=_median_ms(delivered_s, 50),
-        delivered_p99_ms=_median_ms(delivered_s, 99),
+        acknowledged_p50_ms=1000 * percentile(acknowledged_s, 50),
+        acknowledged_p99_ms=1000 * percentile(acknowledged_s, 99),
+        delivered_p50_ms=1000 * percentile(delivered_s, 50),
+        delivered_p99_ms=1000 * percentile(delivered_s, 99),
     )
 
 
-def _median_ms(runs_s: Sequence[Sequence[float]], percent: float) -> float:
-    return 1000 * statistics.median(percentile(run_s, percent) for run_s in runs_s)
+def median_of(runs: Sequence[SteadyFigures]) -> SteadyFigures:
+    """A run that was not carried counts as the slowest, so most runs must be carried."""
+
+    def median_ms(of: Callable[[SteadyFigures], float]) -> float:
+        return statistics.median(of(run) if run.is_carried else math.inf for run in runs)
+
+    figures = SteadyFigures(
+        delivered_per_s=statistics.median(run.delivered_per_s for run in runs),
+        server_cores=statistics.median(run.server_cores for run in runs),
+        client_cores=statistics.median(run.client_cores for run in runs),
+        memory_mib=statistics.median(run.memory_mib for run in runs),
+        is_carried=2 * sum(run.is_carried for run in runs) > len(runs),
+    )
+    if not figures.is_carried:
+        return figures
+    return replace(
+        figures,
+        acknowledged_p50_ms=median_ms(lambda run: run.acknowledged_p50_ms),
+        acknowledged_p99_ms=median_ms(lambda run: run.acknowledged_p99_ms),
+        delivered_p50_ms=median_ms(lambda run: run.delivered_p50_ms),
+        delivered_p99_ms=median_ms(lambda run: run.delivered_p99_ms),
+    )
 
 
 async def warm_up(nodes: Nodes, protocol: Protocol, seconds: float) -> None:

@@ -52,7 +52,7 @@ class System:
     """Starts the nodes in a directory, and ends them. quorumlog's commands get the prefix."""
     protocol: Protocol
     needs_warm_up: bool = False
-    """If so, one cluster gets all loads of all such systems. Otherwise each load has a new one."""
+    """If so, one cluster gets all loads of all such systems. Otherwise each run has a new one."""
     on_disk: bool = True
     """Whether it syncs before it acknowledges."""
 
@@ -119,9 +119,7 @@ class _JetStream(Nodes):
         self._cluster = cluster
 
     async def create(self, topic: str, partitions: int, *, on_disk: bool = True) -> list[str]:
-        """One stream, in which each partition is a subject."""
-        await self._cluster.create(topic, Variant(JETSTREAM.title))
-        return [await self._cluster.leader_address(topic)]
+        return await self._cluster.create_partitions(topic, partitions)
 
 
 @contextlib.asynccontextmanager

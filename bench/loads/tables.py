@@ -1,4 +1,4 @@
-"""The results as Markdown for docs/benchmarks.md."""
+"""The results as Markdown."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -27,10 +27,10 @@ def line_of(result: Result) -> str:
     return f"{_FAILED}: {result.problem}" if result.problem else " | ".join(_cells(result))
 
 
-def reports(results: Results) -> dict[str, Report]:
-    """By their places in the page. A table without results is left out."""
+def reports(results: Results, steady_place: str) -> dict[str, Report]:
+    """By their places in the pages. A table without results is left out."""
     kinds: dict[str, tuple[Sequence[Load], Sequence[str]]] = {
-        "steady": (steady.LOADS, _STEADY_TITLES),
+        steady_place: (steady.LOADS, _STEADY_TITLES),
         "tools": ([tools.LOAD], _TOOL_TITLES),
     }
     found = {place: _report(results, *kind) for place, kind in kinds.items()}
@@ -99,6 +99,8 @@ def _origins(results: Results, loads: Sequence[Load]) -> str:
         for result in measured:
             if not result.problem:
                 origin = f"{result.version}, with {result.client}"
+                if result.steady:
+                    origin += f"; medians of {result.runs} runs" if result.runs > 1 else "; one run"
                 if len(machines) > 1:
                     origin += f"; {result.machine}"
                 by_origin.setdefault(origin, []).append(result)

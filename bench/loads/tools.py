@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.loads.steady import RUNS, settle
+from bench.loads.steady import settle
 from bench.loads.systems import Nodes, System
 from bench.peers.kafka_clients import JavaProgram
 from bench.peers.processes import server_pids
 
+_RUNS: Final = 3
 _PARTITIONS: Final = 12
 _RECORD_BYTES: Final = 1024
 
@@ -85,10 +86,10 @@ async def measure(load: ToolLoad, nodes: Nodes, system: System, tools: Tools) ->
     """Raises ValueError if a tool has not sent or read all records."""
     topic = f"{system.name}-{load.name}"
     addresses = await nodes.create(topic, _PARTITIONS, on_disk=system.on_disk)
-    records = (1 + RUNS) * load.records
+    records = (1 + _RUNS) * load.records
     await tools.produce(addresses, topic, load.records)  # warms up the tool and the nodes
     await settle(server_pids(nodes.directory))
-    produced = [await tools.produce(addresses, topic, load.records) for _ in range(RUNS)]
+    produced = [await tools.produce(addresses, topic, load.records) for _ in range(_RUNS)]
 
     async def consume() -> float:
         passes, total_s = 0, 0.0
@@ -99,7 +100,7 @@ async def measure(load: ToolLoad, nodes: Nodes, system: System, tools: Tools) ->
 
     await settle(server_pids(nodes.directory))
     await tools.consume(addresses, topic, records)  # the warm-up
-    consumed = [await consume() for _ in range(RUNS)]
+    consumed = [await consume() for _ in range(_RUNS)]
     return ToolFigures(records, statistics.median(produced), statistics.median(consumed))
 
 

@@ -74,6 +74,7 @@ class _Counts(ctypes.Structure):
 
     _fields_ = (
         ("start_s", ctypes.c_double),
+        ("paused_at", ctypes.c_int64),
         ("acknowledged_probes", ctypes.c_int64),
         ("delivered_probes", ctypes.c_int64),
         ("acknowledged", ctypes.c_int64),
@@ -86,6 +87,7 @@ class Times:
     """When each record was acknowledged and delivered, in memory that the processes share.
 
     A time of 0 means not yet. That includes ``counts.start_s``, at which record 0 is due.
+    During a pause, ``counts.paused_at`` is the number of records that were due before it.
     """
 
     def __init__(self, schedule: Schedule) -> None:
@@ -100,11 +102,15 @@ class Times:
 
     def due_now(self) -> int:
         """The number of records that are due."""
+        if paused_at := self.counts.paused_at:
+            return int(paused_at)
         elapsed_s = time.monotonic() - self.counts.start_s
         return min(self._records, 1 + int(elapsed_s * self._records_per_s))
 
     def pause_s(self, number: int) -> float:
         """How long the producer sleeps if ``number`` is its next record."""
+        if self.counts.paused_at:
+            return _POLL_S
         return max(_TICK_S, self.due_s(number) - time.monotonic())
 
     def acknowledge(self, number: int) -> None:
@@ -171,8 +177,17 @@ class Traffic:
             )
 
     def start(self) -> None:
-        """The first record is due now."""
-        self.times.counts.start_s = time.monotonic()
+        """The first record is due now, or the first after a pause.
+
+        This moves the whole schedule, so take the latencies of earlier records before.
+        """
+        counts = self.times.counts
+        counts.start_s = time.monotonic() - counts.paused_at / self._schedule.records_per_s
+        counts.paused_at = 0
+
+    def pause(self) -> None:
+        """No further record is due until :meth:`start`."""
+        self.times.counts.paused_at = self.times.due_now()
 
     @property
     def behind_s(self) -> float:

@@ -9,9 +9,10 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from bench.figures import Scale
-from bench.mixed.measure import measure_mixed
+from bench.figures import FULL, Scale
+from bench.mixed.measure import measure
 from bench.mixed.rows import SYSTEMS
+from bench.mixed.table import report_of
 
 _PARENT: Final = Path(".run")
 """The system's temporary directory may be in memory, where no data is cold."""
@@ -43,7 +44,7 @@ def main() -> int:
 
     _PARENT.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=_PARENT) as directory:
-        report = measure_mixed(Path(directory), Scale(repeats=1, factor=options.share), chosen)
+        report = report_of(measure(Path(directory), Scale(FULL.repeats, options.share), chosen))
     print(report.text)
     return report.has_failures
 

@@ -1,4 +1,4 @@
-"""A JetStream server, and its neighbours. A topic is one stream."""
+"""A JetStream server, and its neighbours. The topic of a neighbour is one stream."""
 
 import asyncio
 import contextlib
@@ -30,15 +30,15 @@ async def run(directory: Path, scale: Scale, launcher: Sequence[str]) -> AsyncIt
     with Servers(directory) as servers:
         jetstream.start_server(servers, directory / "server", {"listen": address}, synced=True)
         site = Site(directory, scale, [address])
-        await _create(SERVICE, site)
+        for partition in range(SERVICE.partitions):
+            await _create(Topic(jetstream.stream_of(SERVICE.name, partition), 1), site)
         yield site
 
 
 async def _create(topic: Topic, site: Site, **options: str) -> None:
     async with await jetstream.connect(site.addresses) as connection:
-        subjects = [topic.name, f"{topic.name}.*"]
         await connection.jetstream().add_stream(
-            name=topic.name, subjects=subjects, allow_batched=True, **options
+            name=topic.name, subjects=[topic.name], allow_batched=True, **options
         )
         if topic.records:
             await jetstream.publish_fast(

@@ -1,21 +1,26 @@
-"""Runs the service on one system after the other, alone and then beside each row's neighbours."""
+"""Runs the service alone, and then beside each row's neighbours.
+
+All systems are up, and take turns in each row. A service pauses while another system works. The p99
+of a run depends on a few records, so one stall decides it, and only the median of the runs counts.
+"""
 
 import asyncio
 import contextlib
 import os
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from bench.figures import Scale, percentile
+from bench.figures import Scale, order_of_round
+from bench.loads.steady import settle
 from bench.loads.traffic import Schedule, Traffic, TrafficFailed, connected
 from bench.mixed import page_cache
 from bench.mixed.neighbour import SERVICE, Neighbour, NeighbourProcess, Site
-from bench.mixed.rows import QUIET, SYSTEMS, Row, Source, System
-from bench.mixed.table import Figures, Result, cells_of, report_of
+from bench.mixed.rows import COMPARED, FURTHER, QUIET, SYSTEMS, Row, Source, System
+from bench.mixed.table import Figures, Result, full_report_of, overview_of, report_of
 from bench.peers.processes import disk_read_bytes, pin, server_pids
 from bench.peers.system import client_version
 from bench.report import Report, error_text, say
@@ -24,37 +29,73 @@ from bench.slow_disk import SlowReads
 _RECORDS_PER_S: Final = 100
 _SERVICE_LIMIT_S: Final = 3600.0
 """The service runs through all rows of a system."""
-_PAUSE_S: Final = 1.5
-"""Before a row, the nodes finish what the previous neighbours have requested."""
+_LEAD_IN_S: Final = 0.5
+"""The service runs for this time after the preparations, so that no run measures them."""
 _WAIT_LIMIT_S: Final = 90.0
 _CLOUD_DELAY_S: Final = 0.001
 _CLOUD_BYTES_PER_S: Final = 125 * 2**20
 
 
-def measure_mixed(directory: Path, scale: Scale, systems: Sequence[System] = SYSTEMS) -> Report:
+def measure_mixed(directory: Path, scale: Scale) -> Report:
+    """The rows that compare systems."""
+    return report_of(measure(directory, scale, _systems_with(COMPARED)))
+
+
+def measure_neighbours(directory: Path, scale: Scale) -> Report:
+    """The rows that only quorumlog has."""
+    return full_report_of(measure(directory, scale, _systems_with(FURTHER)))
+
+
+def measure(directory: Path, scale: Scale, systems: Sequence[System]) -> list[Result]:
     """What fails is noted, and the rest goes on."""
-    disk = SlowReads(directory, _CLOUD_DELAY_S, _CLOUD_BYTES_PER_S)
     results = [Result(system.title) for system in systems]
-    for system, result in zip(systems, results, strict=True):
-        with tempfile.TemporaryDirectory(dir=directory.absolute()) as own:
-            try:
-                asyncio.run(_measure_system(system, Path(own, "nodes"), scale, disk, result))
-            except Exception as error:  # each client has errors of its own
-                _note_failure(result, "to run", error)
-    return report_of(results)
+    asyncio.run(_measure_systems(directory.absolute(), scale, systems, results))
+    return results
 
 
-def _note_failure(result: Result, problem: str, error: Exception) -> None:
-    say(f"{result.title} failed {problem}: {error_text(error)}")
-    result.problems.append(problem)
+def _systems_with(rows: Sequence[Row]) -> list[System]:
+    systems = (system.with_only([row.name for row in rows]) for system in SYSTEMS)
+    return [system for system in systems if system.rows]
 
 
-async def _measure_system(
-    system: System, directory: Path, scale: Scale, disk: SlowReads, result: Result
+@contextlib.contextmanager
+def _noting_failure(result: Result, problem: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # each client has errors of its own
+        say(f"{result.title} failed {problem}: {error_text(error)}")
+        if problem not in result.problems:
+            result.problems.append(problem)
+
+
+async def _measure_systems(
+    directory: Path, scale: Scale, systems: Sequence[System], results: Sequence[Result]
 ) -> None:
+    disk = SlowReads(directory, _CLOUD_DELAY_S, _CLOUD_BYTES_PER_S)
+    async with contextlib.AsyncExitStack() as running:
+        measurers = []
+        for system, result in zip(systems, results, strict=True):
+            own = running.enter_context(tempfile.TemporaryDirectory(dir=directory))
+            with _noting_failure(result, "to run"):
+                started = _started(system, Path(own, "nodes"), scale, disk, result)
+                measurers.append(await running.enter_async_context(started))
+        servers = [pid for each in measurers for pid in each.servers]
+        for row in (QUIET, *COMPARED, *FURTHER):
+            having = [each for each in measurers if row is QUIET or row in each.system.rows]
+            for number in range(scale.repeats if row.is_repeatable else 1):
+                for each in order_of_round(having, number):
+                    await settle(servers)
+                    await each.add_run(row)
+
+
+@contextlib.asynccontextmanager
+async def _started(
+    system: System, directory: Path, scale: Scale, disk: SlowReads, result: Result
+) -> AsyncIterator["_Measurer"]:
     say(f"{system.title}: starting, and storing the data")
     result.versions = f"{system.version()}, with {client_version(system.protocol.package)}"
-    async with system.run(directory, scale, disk.launcher) as site:
+    async with contextlib.AsyncExitStack() as running:
+        site = await running.enter_async_context(system.run(directory, scale, disk.launcher))
         for prepare in dict.fromkeys(each.prepare for row in system.rows.values() for each in row):
             await prepare(site)
         servers = server_pids(directory)
@@ -62,10 +103,10 @@ async def _measure_system(
             site.addresses, [SERVICE.name], SERVICE.partitions, _RECORDS_PER_S, _SERVICE_LIMIT_S
         )
         with _on_separate_cpus(servers):
-            async with connected(system.protocol, schedule) as service:
-                if system.finish_setup:
-                    await system.finish_setup(site)
-                await _Measurer(system, site, servers, disk, service).add_rows(result)
+            service = await running.enter_async_context(connected(system.protocol, schedule))
+        if system.finish_setup:
+            await system.finish_setup(site)
+        yield _Measurer(system, site, servers, disk, service, result)
 
 
 @contextlib.contextmanager
@@ -91,20 +132,17 @@ class _Measurer:
     servers: Sequence[int]
     disk: SlowReads
     service: Traffic
+    result: Result
 
-    async def add_rows(self, result: Result) -> None:
-        self.service.start()
-        result.rows[QUIET] = await self._measure(QUIET, [])
-        for row, neighbours in self.system.rows.items():
+    async def add_run(self, row: Row) -> None:
+        with _noting_failure(self.result, f"beside {row.title}"), _on_separate_cpus(self.servers):
+            self.service.start()
             try:
-                result.rows[row] = await self._measure(row, neighbours)
-            except TrafficFailed as error:
-                _note_failure(result, f"beside {row.title}", error)
-            else:
-                say(" | ".join(cells_of(result, row)))
-        # A node that was still warming up in the first quiet run would get too good ratios.
-        quiet = result.rows[QUIET], await self._measure(QUIET, [])
-        result.rows[QUIET] = min(quiet, key=lambda each: percentile(each.to_acknowledgement_s, 50))
+                figures = await self._measure(row, self.system.rows.get(row, []))
+            finally:
+                self.service.pause()
+            self.result.rows.setdefault(row, []).append(figures)
+            say(f"{self.result.title} beside {row.title}: {overview_of([figures])}")
 
     async def _measure(self, row: Row, neighbours: Sequence[Neighbour]) -> Figures:
         is_cold = row.source is not Source.PAGE_CACHE
@@ -113,8 +151,6 @@ class _Measurer:
             for neighbour in neighbours:
                 processes.append(NeighbourProcess(neighbour, self.site, is_cold=is_cold))
                 stack.callback(processes[-1].close)
-            await asyncio.to_thread(os.sync)
-            await self.service.wait(_PAUSE_S * self.site.scale.factor)
             await self._wait_for(
                 "the start of the neighbours",
                 lambda: all(each.progress.ready.is_set() for each in processes),
@@ -124,6 +160,7 @@ class _Measurer:
                 page_cache.evict(self.site.directory)
             else:
                 page_cache.load(self.site.directory)
+            await self.service.wait(_LEAD_IN_S * self.site.scale.factor)
             before = await self._terms()
             if row.source is Source.CLOUD_DISK:
                 stack.enter_context(self.disk.slowed())

@@ -32,8 +32,10 @@ class Row:
     """For the command line."""
     title: str
     source: Source = Source.PAGE_CACHE
-    seconds: float = 5.0
-    """It lasts at least this long, and until each neighbour has reported records."""
+    seconds: float = 4.0
+    """A run lasts at least this long, and until each neighbour has reported records."""
+    is_repeatable: bool = True
+    """False if its work can be done only once on the same nodes."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +49,6 @@ class System:
     """Starts the nodes, with the topic of the service. quorumlog's commands get the prefix."""
     protocol: Protocol
     rows: Mapping[Row, Sequence[Neighbour]]
-    """The real disk comes before the cloud disk, which turns off the read-ahead of open files."""
     finish_setup: Callable[[Site], Awaitable[None]] | None = None
     """Runs when all data is stored and the service is connected."""
     terms: Callable[[Site], Awaitable[dict[str, int]]] | None = None
@@ -56,7 +57,7 @@ class System:
         return replace(self, rows={row: it for row, it in self.rows.items() if row.name in names})
 
 
-QUIET: Final = Row("quiet", "nothing", seconds=3.0)
+QUIET: Final = Row("quiet", "nothing")
 _CACHED: Final = Row("cached", "a cached replay")
 _COLD: Final = Row("cold", "a cold replay", Source.DISK)
 _IMPORT: Final = Row("import", "an import")
@@ -64,9 +65,20 @@ _KAFKA_CLIENT: Final = Row("kafka-client", "a cached replay by a Kafka client")
 _CLOUD: Final = Row("cloud", "a cold replay, cloud disk", Source.CLOUD_DISK)
 _STREAMS: Final = Row("streams", "cold event streams, cloud disk", Source.CLOUD_DISK)
 _PROJECTION: Final = Row("projection", "a projection's rebuild, cloud disk", Source.CLOUD_DISK)
-_QUEUE: Final = Row("queue", "a queue's backlog, cloud disk", Source.CLOUD_DISK)
+_QUEUE: Final = Row(
+    "queue", "a queue's backlog, cloud disk", Source.CLOUD_DISK, is_repeatable=False
+)
 _SEVERAL: Final = Row("several", "replay, streams and import, cloud disk", Source.CLOUD_DISK)
-_REPLICA: Final = Row("replica", "a new replica, cloud disk", Source.CLOUD_DISK, seconds=0.0)
+_REPLICA: Final = Row(
+    "replica", "a new replica, cloud disk", Source.CLOUD_DISK, seconds=0.0, is_repeatable=False
+)
+
+COMPARED: Final = (_CACHED, _COLD, _IMPORT)
+"""All systems can have these rows."""
+FURTHER: Final = (_KAFKA_CLIENT, _CLOUD, _STREAMS, _PROJECTION, _SEVERAL, _REPLICA, _QUEUE)
+"""Only quorumlog has these, and gets them after the others. The real disk comes before the cloud
+disk, which turns off the read-ahead of open files. The queue is last, because the node takes back
+the jobs of its killed consumer later."""
 
 SYSTEMS: Final = (
     System(
@@ -84,7 +96,6 @@ SYSTEMS: Final = (
             _STREAMS: [quorumlog.STREAMS],
             _PROJECTION: [quorumlog.PROJECTION],
             _SEVERAL: [quorumlog.REPLAY, quorumlog.STREAMS, quorumlog.IMPORT],
-            # The last one, because the node takes back the jobs of its killed consumer later.
             _QUEUE: [quorumlog.QUEUE],
         },
         quorumlog.finish_setup,

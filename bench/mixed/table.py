@@ -2,7 +2,8 @@
 
 import datetime
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from statistics import median
 from typing import Final
 
 from bench.figures import percentile, three_digits
@@ -23,7 +24,7 @@ _TITLES: Final = (
 
 @dataclass(frozen=True)
 class Figures:
-    """One system in one row."""
+    """One run of a system in a row."""
 
     to_acknowledgement_s: Sequence[float]
     to_delivery_s: Sequence[float]
@@ -39,57 +40,83 @@ class Result:
 
     title: str
     versions: str = ""
-    rows: dict[Row, Figures] = field(default_factory=dict)
+    rows: dict[Row, list[Figures]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
 
 def report_of(results: Sequence[Result]) -> Report:
-    rows = dict.fromkeys(row for result in results for row in result.rows)
-    cells = [cells_of(result, row) for row in rows for result in results if row in result.rows]
-    versions = [f"{result.title}: {result.versions}." for result in results if result.versions]
-    problems = [f"{each.title} failed {problem}." for each in results for problem in each.problems]
-    heading = f"{machine()}. One run, on {datetime.datetime.now(datetime.UTC):%Y-%m-%d}."
+    """An overview, which has a column for each system. The details have all figures."""
     overview = markdown_table(
         ["beside", *(result.title for result in results)],
-        [[row.title, *(_overview(each.rows.get(row)) for each in results)] for row in rows],
+        [
+            [row.title, *(overview_of(each.rows.get(row, [])) for each in results)]
+            for row in _rows_of(results)
+        ],
     )
-    return Report(
-        f"{heading}\n\n{overview}\n{markdown_list(versions + problems)}",
-        details=markdown_table(_TITLES, cells),
-        has_failures=bool(problems),
-    )
+    return replace(_report(results, overview), details=_all_figures(results))
 
 
-def _overview(figures: Figures | None) -> str:
-    if figures is None:
+def full_report_of(results: Sequence[Result]) -> Report:
+    return _report(results, _all_figures(results))
+
+
+def overview_of(runs: Sequence[Figures]) -> str:
+    if not runs:
         return ""
-    times = _times(figures.to_delivery_s)
-    return f"{times} ({_rates(figures)})" if figures.records_per_s else times
+    times = _times([run.to_delivery_s for run in runs])
+    return f"{times} ({_rates(runs)})" if runs[0].records_per_s else times
 
 
-def cells_of(result: Result, row: Row) -> list[str]:
-    figures, quiet = result.rows[row], result.rows[QUIET]
+def _rows_of(results: Sequence[Result]) -> list[Row]:
+    return list(dict.fromkeys(row for result in results for row in result.rows))
+
+
+def _report(results: Sequence[Result], table: str) -> Report:
+    versions = [f"{result.title}: {result.versions}." for result in results if result.versions]
+    problems = [f"{each.title} failed {problem}." for each in results for problem in each.problems]
+    rounds = max((len(runs) for result in results for runs in result.rows.values()), default=1)
+    runs = "One run" if rounds == 1 else f"Medians of {rounds} runs"
+    heading = f"{machine()}. {runs}, on {datetime.datetime.now(datetime.UTC):%Y-%m-%d}."
+    text = f"{heading}\n\n{table}\n{markdown_list(versions + problems)}"
+    return Report(text, has_failures=bool(problems))
+
+
+def _all_figures(results: Sequence[Result]) -> str:
+    rows = _rows_of(results)
+    cells = [_cells(result, row) for row in rows for result in results if row in result.rows]
+    return markdown_table(_TITLES, cells)
+
+
+def _cells(result: Result, row: Row) -> list[str]:
+    runs, quiet = result.rows[row], result.rows.get(QUIET, [])
+    changes = [run.leader_changes for run in runs if run.leader_changes is not None]
     return [
         row.title,
         result.title,
-        _latencies(figures.to_acknowledgement_s, quiet.to_acknowledgement_s),
-        _latencies(figures.to_delivery_s, quiet.to_delivery_s),
-        _rates(figures),
-        f"{figures.disk_bytes_per_s / 2**20:,.0f} MiB/s",
-        "" if figures.leader_changes is None else str(figures.leader_changes),
+        _latencies(*([run.to_acknowledgement_s for run in each] for each in (runs, quiet))),
+        _latencies(*([run.to_delivery_s for run in each] for each in (runs, quiet))),
+        _rates(runs),
+        f"{median(run.disk_bytes_per_s for run in runs) / 2**20:,.0f} MiB/s",
+        str(sum(changes)) if changes else "",
     ]
 
 
-def _latencies(latencies_s: Sequence[float], quiet_s: Sequence[float]) -> str:
-    """Both percentiles are multiples of the quiet p50."""
-    shown_s = [percentile(latencies_s, percent) for percent in (50, 99)]
-    ratios = "; ".join(f"{each / percentile(quiet_s, 50):,.1f}" for each in shown_s)
-    return f"{ratios} x ({_times(latencies_s)})"
+def _latencies(runs_s: Sequence[Sequence[float]], quiet_s: Sequence[Sequence[float]]) -> str:
+    """Both percentiles are multiples of the quiet p50, unless its runs have failed."""
+    if not quiet_s:
+        return _times(runs_s)
+    ratios = (_median_s(runs_s, percent) / _median_s(quiet_s, 50) for percent in (50, 99))
+    return f"{'; '.join(f'{ratio:,.1f}' for ratio in ratios)} x ({_times(runs_s)})"
 
 
-def _times(latencies_s: Sequence[float]) -> str:
-    return "; ".join(three_digits(1000 * percentile(latencies_s, it)) for it in (50, 99)) + " ms"
+def _times(runs_s: Sequence[Sequence[float]]) -> str:
+    return "; ".join(three_digits(1000 * _median_s(runs_s, it)) for it in (50, 99)) + " ms"
 
 
-def _rates(figures: Figures) -> str:
-    return "; ".join(f"{three_digits(rate)}/s" for rate in figures.records_per_s)
+def _median_s(runs_s: Sequence[Sequence[float]], percent: float) -> float:
+    return median(percentile(run_s, percent) for run_s in runs_s)
+
+
+def _rates(runs: Sequence[Figures]) -> str:
+    neighbours = zip(*(run.records_per_s for run in runs), strict=True)
+    return "; ".join(f"{three_digits(median(rates))}/s" for rates in neighbours)

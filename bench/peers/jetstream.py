@@ -89,6 +89,11 @@ async def connect(addresses: Sequence[str]) -> Any:
     )
 
 
+def stream_of(topic: str, partition: int) -> str:
+    """A stream is one log, so each partition needs its own. This is also its subject."""
+    return f"{topic}-{partition}"
+
+
 async def publish_fast(
     connection: Any,
     topic: str,
@@ -182,7 +187,7 @@ SYSTEM: Final = System(
 
 
 class JetStream(Cluster):
-    """Three servers. A stream has the subject ``TOPIC``, and ``TOPIC.PARTITION``."""
+    """Three servers. The subject of a stream is its name."""
 
     def __init__(self, servers: Servers, clients: Mapping[str, str]) -> None:
         """``clients``: the address for clients of each server."""
@@ -220,14 +225,33 @@ class JetStream(Cluster):
             await self._connect(topic, *self._clients)
             # A request that is sent before the servers have elected a leader gets no response.
             streams = self._connections[topic].jetstream(timeout=1)
-            subjects = [topic, f"{topic}.*"]
             await streams.add_stream(
-                name=topic, subjects=subjects, num_replicas=NODES, allow_batched=True
+                name=topic, subjects=[topic], num_replicas=NODES, allow_batched=True
             )
             leader = await self._leader(topic)
             await self._connect(topic, leader, *(it for it in self._clients if it != leader))
 
         await repeat_until_done(attempt, Error, OSError, KeyError, limit_s=START_LIMIT_S)
+
+    async def create_partitions(self, topic: str, partitions: int) -> list[str]:
+        """Create a stream for each partition. Returns the address of each one's leader."""
+        from nats.errors import Error
+
+        first, *others = names = [stream_of(topic, number) for number in range(partitions)]
+        await self.create(first, Variant(_NAME))  # waits until the servers have formed a cluster
+        streams = self._streams[first]
+        leaders: dict[str, str] = {}
+
+        async def attempt(name: str) -> None:
+            self._servers.check_running()
+            if name in others:
+                await streams.add_stream(name=name, subjects=[name], num_replicas=NODES)
+            leaders[name] = self._clients[(await streams.stream_info(name)).cluster.leader]
+
+        await asyncio.gather(
+            *(repeat_until_done(partial(attempt, name), Error, KeyError) for name in names)
+        )
+        return [leaders[name] for name in names]
 
     async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
         """A record is stored in the same way however it was sent."""

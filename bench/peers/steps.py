@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from bench.figures import percentile
 from bench.peers.system import Bulk, Client, Latencies, Single
 
-RUN_S: Final = 3.0
+RUN_S: Final = 2.0
 """The least time of a measurement at full scale."""
 
 SMALL: Final = Random(0).randbytes(100)

@@ -8,18 +8,21 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench.figures import Scale
 from bench.loads import __main__ as command
 from bench.loads import steady, tables, tools, traffic
-from bench.loads.measure import measure
+from bench.loads.measure import MAIN, measure
 from bench.loads.results import Result, Results
 from bench.loads.steady import SteadyFigures, SteadyLoad
 from bench.loads.systems import JETSTREAM, KAFKA, KAFKA_DEFAULT, NATIVE, PORT, Nodes
 from bench.loads.tools import ToolFigures
 from bench.loads.traffic import PROBE, Schedule, Times, Traffic, TrafficFailed
+from bench.peers import jetstream
 from bench.servers import ServerFailed
 from support.benchmark_pages import copy_pages, section_of
 
 SCHEDULE = Schedule(["127.0.0.1:1"], ["t"], partitions=2, records_per_s=10, seconds=10)
+ONCE = Scale(repeats=1, factor=1.0)
 
 
 class Clock:
@@ -61,6 +64,18 @@ def test_a_stall_counts_in_all_records_that_were_due_meanwhile(clock, started):
     assert started.times.to_acknowledgement_s(range(5)) == pytest.approx([0.25, 0.15, 0.05])
 
 
+def test_no_record_is_due_during_a_pause_and_the_next_one_does_not_count_it(clock, started):
+    clock.now_s += 0.25
+    started.pause()
+    clock.now_s += 60
+    assert started.times.due_now() == 3
+    started.start()
+    clock.now_s += 0.05
+    assert started.times.due_now() == 4
+    started.times.acknowledge(3)
+    assert started.times.to_acknowledgement_s(range(3, 5)) == pytest.approx([0.05])
+
+
 async def test_a_record_that_arrives_twice_does_not_hide_one_that_is_lost(started):
     for number in range(SCHEDULE.records):
         started.times.acknowledge(number)
@@ -85,7 +100,7 @@ def test_a_value_has_its_number_and_a_changed_one_is_refused():
 
 
 @pytest.mark.parametrize(
-    ("share", "is_carried", "seconds"), [(1, True, 22), (0.9, False, 24.5), (0.5, False, 10)]
+    ("share", "is_carried", "seconds"), [(1, True, 21), (0.9, False, 23.3), (0.5, False, 10)]
 )
 async def test_a_load_is_carried_only_at_its_rate_and_ends_when_the_group_is_far_behind(
     clock, tmp_path, monkeypatch, share, is_carried, seconds
@@ -177,19 +192,24 @@ def results(tmp_path):
 
 
 def test_the_page_says_what_was_measured_when(results):
-    assert tables.reports(results)["steady"].text.splitlines()[-5:] == [
+    assert tables.reports(results, MAIN.place)["steady"].text.splitlines()[-5:] == [
         "a machine.",
         "",
-        "- quorumlog: 1.0, with client 2.0; 2026-01-01.",
-        "- Kafka: 1.0, with client 2.0; 2026-01-01.",
+        "- quorumlog: 1.0, with client 2.0; one run; 2026-01-01.",
+        "- Kafka: 1.0, with client 2.0; one run; 2026-01-01.",
         "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01.",
     ]
     results.add(replace(results.get(NATIVE.name, steady.HIGH_RATE.name), version="1.1"))
-    assert "- quorumlog (10,000/s, 100 partitions): 1.1, " in tables.reports(results)["steady"].text
+    assert (
+        "- quorumlog (10,000/s, 100 partitions): 1.1, "
+        in tables.reports(results, MAIN.place)["steady"].text
+    )
 
 
 def test_a_table_with_a_failed_load_says_so(results):
-    failures = {place: report.has_failures for place, report in tables.reports(results).items()}
+    failures = {
+        place: report.has_failures for place, report in tables.reports(results, MAIN.place).items()
+    }
     assert failures == {"steady": True, "tools": False}
 
 
@@ -229,8 +249,8 @@ def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results)
     saved = Results(tmp_path / "loads.json")
     assert [saved.get(it.name, load.name).problem for it in systems for load in loads] == [
         *["ServerFailed: not installed"] * 2,
-        "ServerFailed: no native-10000x100",
-        "ServerFailed: no native-200x100",
+        "ServerFailed: no native-10000x100-0",
+        "ServerFailed: no native-200x100-0",
     ]
     assert saved.get(NATIVE.name, steady.ONE_PARTITION.name).steady == carried(4, 30, cores=0.5)
 
@@ -252,9 +272,59 @@ def test_warm_nodes_start_once_take_turns_with_the_others_and_stop_after_their_l
     warm = replace(NATIVE, name="warm", run=partial(run, "warm"), needs_warm_up=True)
     new = replace(NATIVE, run=partial(run, "new"))
     cells = [(it, load) for load in (steady.LOW_RATE, steady.HIGH_RATE) for it in (warm, new)]
-    measure(cells, tmp_path, results)
+    measure(cells, tmp_path, results, ONCE)
     assert [(call.args[2], call.args[0]) for call in steady.measure.await_args_list] == cells
     assert events == ["start warm", "start new", "stop new", "stop warm", "start new", "stop new"]
+
+
+def test_the_systems_take_turns_in_each_round_and_a_figure_is_the_median(
+    tmp_path, results, monkeypatch
+):
+    @contextlib.asynccontextmanager
+    async def run(directory, launcher):
+        yield Mock(directory=directory)
+
+    a, b, c = (replace(NATIVE, name=name, run=run) for name in "abc")
+    outcomes = {
+        a: [carried(1, 90), carried(70, 80), carried(2, 3)],
+        b: [carried(4, 5), TrafficFailed("lost"), carried(4, 5)],
+        c: [carried(6, 7)] * 3,
+    }
+    order = []
+
+    async def one_run(load, nodes, system, disk, round_number):
+        order.append(system.name)
+        if isinstance(outcome := outcomes[system][round_number], Exception):
+            raise outcome
+        return outcome
+
+    monkeypatch.setattr(steady, "measure", one_run)
+    measure([(system, steady.LOW_RATE) for system in outcomes], tmp_path, results)
+    assert "".join(order) == "abccbaabc"
+    first, failed = (results.get(name, steady.LOW_RATE.name) for name in "ab")
+    assert (first.steady, first.runs) == (carried(2, 80), 3)
+    assert (failed.steady, failed.problem) == (None, "TrafficFailed: lost")
+
+
+def test_a_run_that_is_not_carried_counts_as_the_slowest():
+    behind = SteadyFigures(900, 1.0, 0.2, 300, is_carried=False)
+    assert steady.median_of([carried(1, 2), behind, carried(3, 4)]) == carried(3, 4)
+    assert steady.median_of([carried(1, 2), behind, behind]) == behind
+
+
+@pytest.mark.slow
+async def test_jetstream_gets_a_replicated_log_for_each_partition(tmp_path):
+    pytest.importorskip("nats")
+    async with JETSTREAM.run(tmp_path, ()) as nodes:
+        addresses = await nodes.create("t", 4)
+        schedule = Schedule(addresses, ["t"], partitions=4, records_per_s=40, seconds=0.5)
+        async with traffic.connected(JETSTREAM.protocol, schedule) as running:
+            running.start()
+            await running.wait_for_all_records()
+        async with await jetstream.connect(addresses) as connection:
+            streams = await connection.jetstream().streams_info()
+    found = {it.config.name: (it.config.num_replicas, it.state.messages) for it in streams}
+    assert found == {f"t-{partition}": (3, 1 + 5) for partition in range(4)}  # with the probe
 
 
 @pytest.mark.slow
@@ -262,7 +332,7 @@ def test_warm_nodes_start_once_take_turns_with_the_others_and_stop_after_their_l
 def test_every_record_of_a_small_load_arrives_at_the_group(tmp_path, system):
     load = SteadyLoad(records_per_s=50, partitions=3, seconds=0.5, on_slow_disk=True)
     results = Results(tmp_path / "loads.json")
-    measure([(system, load)], tmp_path, results)
+    measure([(system, load)], tmp_path, results, ONCE)
     result = results.get(system.name, load.name)
     assert result.problem == "", "a record that is refused or lost is a problem"
     assert result.steady is not None

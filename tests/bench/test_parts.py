@@ -25,6 +25,7 @@ from support.kafka_java import needs_java
     ("part", "rows"),
     [
         ("capacity", 5),
+        pytest.param("directory", 11, marks=pytest.mark.timeout(600)),
         ("records", 5),
         ("scale", 10),
         ("eventstore", 4),

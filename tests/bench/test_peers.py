@@ -142,7 +142,7 @@ async def test_a_reader_gets_its_whole_stock_again_until_the_time_is_over():
     cluster.records[stock.topic] = stock.records
     [[step]] = steps.readers_of(cluster.client(None), [stock])
     assert await step.run(steps.RUN_S) == [pytest.approx(500_000)]
-    assert cluster.reads == [(stock.topic, 400_000)] * 4
+    assert cluster.reads == [(stock.topic, 400_000)] * 3
 
 
 async def test_a_producer_sends_for_the_whole_time_even_if_it_becomes_faster():

@@ -116,7 +116,8 @@ def test_the_pages_have_one_place_for_each_published_part_and_no_other() -> None
         for page in (PAGE, FURTHER_PAGE)
     )
     assert tuple(main) == PLACES_IN_PAGE
-    assert sorted(main + further) == sorted({*parts.PUBLISHED, "steady", "tools"} - {"loads"})
+    places = {*parts.PUBLISHED, "steady", "further_steady", "tools"} - {"loads", "further_loads"}
+    assert sorted(main + further) == sorted(places)
 
 
 @pytest.mark.parametrize("has_failures", [False, True])
