@@ -66,7 +66,7 @@ class Reader:
                     file.write(self.adapted(example.content))
             elif example.language == "python":
                 printed = self.run_program(example)
-                assert example.output in (None, printed), example
+                assert example.output in (None, printed), (printed, example)
             else:
                 for command, shown in example.commands:
                     if "until its output" in example.comments:
