@@ -56,7 +56,9 @@ def programs_of(page: Path) -> Iterator[Example]:
     for example in examples(page):
         is_fragment = example.content.startswith("gossip = await")  # unmarked in release 0.1
         if not (is_fragment or re.search(r"^(\$ )?make ", example.content, re.MULTILINE)):
-            yield example
+            # Release 0.2 shows one call of `on_assigned`, but partitions can arrive in several.
+            is_race = (example.output or "").startswith("assigned 4\n")
+            yield replace(example, output=None) if is_race else example
 
 
 def code_of(example: Example) -> list[str]:
