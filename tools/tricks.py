@@ -45,7 +45,7 @@ EXCEPTIONS: Final[Exceptions] = {
         "_released/loop_guess.py": _LOOPS,
         "_base/signal_handlers.py": _SIGNALS,
         "_released/dynamic_code.py": _SNAPSHOTS,
-        "eventstore/aggregates/fingerprint.py": _SNAPSHOTS,
+        "_released/function_parts.py": _SNAPSHOTS,
     },
     "heap scans": {
         "_released/retry_check.py": _RETRIES,

@@ -30,7 +30,7 @@ from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleTy
 from typing import Any, Final, NamedTuple, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
-from quorumlog._released.dynamic_code import dynamic_steps
+from quorumlog._released.function_parts import blind_spots, code_parts, function_parts
 
 _CONSTANTS: Final = (NoneType, Number, str, bytes, date, time, timedelta, UUID, Pattern, range)
 _COMMON_CONSTANTS: Final = frozenset((NoneType, bool, int, str, bytes))
@@ -138,8 +138,7 @@ class _Walk:
         if kind is FunctionType:
             return self._of_function(value)
         if kind is CodeType:
-            names = " ".join(value.co_names), " ".join(value.co_varnames)
-            return value.co_code, value.co_exceptiontable, *names, *value.co_consts
+            return code_parts(value)
         if issubclass(kind, dict | MappingProxyType):
             return list(value.items())
         if issubclass(kind, set | frozenset):
@@ -189,27 +188,9 @@ class _Walk:
         yield getattr(function, "registry", None)  # of `singledispatch`
         yield function.__defaults__
         yield function.__kwdefaults__
-        is_own = self._is_own(function.__globals__.get("__name__", ""))
-        for cell in function.__closure__ or ():
-            with suppress(ValueError):  # the variable has no value yet
-                # A decorator of a library holds the function of the program.
-                if is_own or type(cell.cell_contents) is FunctionType:
-                    yield cell.cell_contents
-        if not is_own:
-            return
-        for step in dynamic_steps(function.__code__, function.__globals__, self._is_own):
+        yield from function_parts(function, self._is_own)
+        for step in blind_spots(function, self._is_own):
             self.blind_spot = f"{name_of(function)} {step}"
-        yield function.__code__
-        # The code has only the names of the globals that it uses. For `module.NAME`, it has both
-        # names apart, so each name is also looked up in the own modules that the code mentions.
-        names = sorted(_names_in(function.__code__))
-        scopes = [function.__globals__]
-        for scope in scopes:
-            for value in (scope[name] for name in names if name in scope):
-                if type(value) is not ModuleType:
-                    yield value
-                elif self._is_own(value.__name__) and id(vars(value)) not in map(id, scopes):
-                    scopes.append(vars(value))
 
     def _is_own(self, module: str) -> bool:
         if module not in self._own:
@@ -241,12 +222,3 @@ def _field_types(cls: type) -> dict[str, object]:
             holder = type("Field", (), {"__annotations__": {name: hint}})
             hints[name] = get_type_hints(holder, scope, {}, include_extras=True)[name]
     return hints
-
-
-def _names_in(code: CodeType) -> set[str]:
-    """Return the names of globals and attributes in ``code`` and in its nested functions."""
-    names = set(code.co_names)
-    for constant in code.co_consts:
-        if type(constant) is CodeType:
-            names |= _names_in(constant)
-    return names
