@@ -65,6 +65,7 @@ _ALSO_TESTED_IN: Final = {
     "embedded": ("interruptions",),
     "eventstore": ("interruptions",),
     "runtime": ("interruptions", "systems"),
+    "_released": ("client", "eventstore", "log", "upgrade"),
     "django": ("outbox",),
     "monitoring": ("node",),
 }
