@@ -7,7 +7,8 @@ In doubt the records are delivered again.
 This inspection is deprecated and frozen. It exists for the loops of released programs: change it
 only to keep those working. A program says what it has finished with ``commit(record)``.
 It reads bytecode, because Python does not tell an iterator why its loop has ended. On an
-interpreter where that fails, every close is in doubt.
+interpreter where that fails, it watches no loop, and every close is in doubt. A consumer whose
+close cannot commit is not inspected.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from quorumlog._base.program_warnings import warn_of_deprecation
-from quorumlog._base.signal_handlers import has_interrupted
+from quorumlog._base.signal_handlers import has_interrupted, reraise_interruption
 from quorumlog.client.output_barrier import current_feed
 
 T = TypeVar("T")
@@ -81,6 +82,7 @@ class Handling:
     def __init__(self, *, may_commit: bool = True) -> None:
         """``may_commit``: a close can commit, by itself or in a callback."""
         self._may_commit = may_commit
+        self._is_watching = may_commit and _sees_loops()
         self._reader: object = None
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
@@ -114,6 +116,8 @@ class Handling:
     def new_list(self, source: object = None) -> list[Any]:
         """An empty list that notes how loops over it end. Lists and batches with an equal
         ``source`` have the same records."""
+        if not self._is_watching:
+            return []
         records: _WatchedList[Any] = _WatchedList()
         records.watch(self, source or object())
         return records
@@ -122,12 +126,11 @@ class Handling:
         """Return the result for ``values``, which must call this directly."""
         self._values_batch = self.batch_count
         self._has_unseen_values, self._values_rest = True, ()
-        frame = sys._getframe(1).f_back
+        frame = sys._getframe(1).f_back if self._is_watching else None
         # The loop over `batches()` shows an error that ends it, and continues after any other.
         is_in_loop = any(loop.source is None and not loop.exit for loop in self._loops)
         if frame is None or (
-            not _loops_over_result(frame)
-            and (is_in_loop or not self._may_commit or _needs_plain_list(frame.f_code))
+            not _loops_over_result(frame) and (is_in_loop or _needs_plain_list(frame.f_code))
         ):
             self._has_plain_values = True
             return values
@@ -168,9 +171,8 @@ class Handling:
         has_omitted_values = self._values_batch not in (None, self.batch_count)
         has_left_values = has_omitted_values or any(loop.is_over_values for loop in unread)
         has_left_values |= self._has_unseen_values and length_hint(self._values_rest) > 0
-        is_in_doubt = (
-            is_interrupted or not _sees_loops() or any(not it.is_over_values for it in unread)
-        )
+        is_blind = self._may_commit and not self._is_watching
+        is_in_doubt = is_interrupted or is_blind or any(not it.is_over_values for it in unread)
         if self._has_block_finished:
             may_lose = has_left_values
         else:
@@ -201,7 +203,7 @@ class Handling:
             or is_crash
             or any(loop.has_failed for loop in self._loops)
             or (is_stopped and any(length_hint(loop.rest) for loop in self._loops))
-            or has_interrupted("")
+            or (self._may_commit and has_interrupted(""))
         )
 
     def watched(
@@ -216,7 +218,7 @@ class Handling:
         this directly from ``__iter__`` or ``__aiter__``."""
         if source is not None and self._values_batch is not None:
             self._values_batch = self.batch_count  # it reads this batch in another way
-        frame = sys._getframe(1).f_back
+        frame = sys._getframe(1).f_back if self._is_watching else None
         loop_at = None if frame is None else _loop_after(frame)
         if frame is None or loop_at is None:
             if is_over_values:
@@ -328,13 +330,18 @@ class _TrialError(Exception):
 @cache
 def _sees_loops() -> bool:
     """Whether the inspection finds a failed loop in the bytecode of this interpreter."""
-    handling = Handling()
+    handling = Handling(may_commit=False)
+    handling._is_watching = True
     records = handling.new_list()
     records.append(None)
-    with suppress(_TrialError):
-        for _ in records:
-            raise _TrialError
-    return any(loop.has_failed for loop in handling._loops)
+    try:
+        with suppress(_TrialError):
+            for _ in records:
+                raise _TrialError
+        return any(loop.has_failed for loop in handling._loops)
+    except Exception as error:
+        reraise_interruption(error)
+        return False
 
 
 def _needs_plain_list(caller: CodeType) -> bool:

@@ -9,6 +9,8 @@ state. If this *probe* gives other events than before, the conflict is raised in
 
 - An input has shrunk meanwhile, or is finite and does not tell its size.
 - A field keeps its new value in further probes, or stays shorter. Times do not count.
+
+If the search itself fails, one probe decides: the retry goes on only if it gives the same events.
 """
 
 import gc
@@ -20,7 +22,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import date, datetime, timedelta, tzinfo
 from datetime import time as time_of_day
 from enum import Enum
@@ -43,6 +45,7 @@ from typing import Any, Final, NoReturn
 from uuid import UUID
 
 from quorumlog._base.program_warnings import warn_of_loss
+from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import WrongExpectedVersion
 from quorumlog.eventstore.aggregates.inputs import REMEDY, Inputs, Recording
 
@@ -83,6 +86,50 @@ class RetryCheck:
         earlier: of the attempt that had the conflict.
         probe: decides again on the state of that attempt.
     """
+
+    def __init__(
+        self,
+        decide: object,
+        state_class: type,
+        inputs: Inputs,
+        conflict: WrongExpectedVersion,
+        earlier: Outcome,
+        probe: Callable[[], Outcome],
+    ) -> None:
+        self._inspect = partial(_Inspection, decide, state_class, inputs, conflict, earlier, probe)
+        self._inspection: _Inspection | None = None
+        self._conflict = conflict
+        self._earlier = earlier
+        self._probe = probe
+
+    def before_retry(self) -> None:
+        with self._probing_after_failure():
+            self._inspection = self._inspect()
+            self._inspection.before_retry()
+
+    def after_retry(self, retried: Outcome) -> bool:
+        """Return whether the decision has run again."""
+        if self._inspection is None:
+            return False
+        with self._probing_after_failure():
+            return self._inspection.after_retry(retried)
+        return True
+
+    @contextmanager
+    def _probing_after_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except WrongExpectedVersion:
+            raise
+        except Exception as error:
+            reraise_interruption(error)
+            self._inspection = None
+            if self._probe() != self._earlier:
+                raise self._conflict from error
+
+
+class _Inspection:
+    """The search for consumed inputs and its probes, with the arguments of ``RetryCheck``."""
 
     def __init__(
         self,
