@@ -4,8 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from examples.flights.dataset import Flight
-from quorumlog.client.models import ConsumedRecord
-from quorumlog.types import Record
+from quorumlog import ConsumedRecord, Record
 
 _MAX_EXAMPLES = 5
 

@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from examples.flights.dataset import Flight
-from quorumlog import AsyncClient
-from quorumlog.client.models import RecordMetadata
+from quorumlog import AsyncClient, RecordMetadata
 
 _RECORDS_PER_TURN: Final = 256
 """Number of records after which other tasks run, so that full batches are sent meanwhile."""

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 
 from examples.flights.load import Acknowledgements
 from examples.local_cluster import LocalCluster, NodeProcess
-from quorumlog import AsyncClient
-from quorumlog.client.models import RecordMetadata
+from quorumlog import AsyncClient, RecordMetadata
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,6 @@ from typing import Self
 
 from examples.local_cluster.node_process import NodeProcess, wait_all_serving
 from examples.local_cluster.ports import free_address
-from quorumlog.cli.node_command import cluster_flags
 
 
 @dataclass(frozen=True)
@@ -47,8 +46,8 @@ class LocalCluster:
         directory = directory.absolute()
         if places is None:
             places = [Place(free_address(), free_address()) for _ in range(nodes)]
-        # A node ignores its own address among these.
-        flags = cluster_flags(len(places), [place.gossip for place in places])
+        # With all addresses, the nodes find each other whichever start. Each ignores its own.
+        flags = [f"--bootstrap-expect={len(places)}", *(f"--join={it.gossip}" for it in places)]
         self.nodes = [
             NodeProcess(
                 f"node-{number}",

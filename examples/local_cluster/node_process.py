@@ -1,11 +1,13 @@
-"""Runs a node as a process, with the command line that ``quorumlog dev`` gives its nodes.
+"""Runs a node as a process of ``quorumlog serve``.
 
 The nodes of ``quorumlog.testing`` are forks of one interpreter. A node here is a command of its
 own, so it can run in a network namespace, under limits, or with the code of an earlier release.
 """
 
+import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -13,8 +15,6 @@ from typing import ClassVar, Final
 
 from examples.local_cluster.health import serves
 from quorumlog import Tls
-from quorumlog._base.runtime.system import environment_without_settings
-from quorumlog.cli.node_command import serve_command
 from quorumlog.testing import NodeFailed
 
 STOP_TIMEOUT_S: Final = 30.0
@@ -81,9 +81,14 @@ class NodeProcess:
         if self.running:
             raise NodeFailed(f"{self.name} is already running")
         self.output.parent.mkdir(parents=True, exist_ok=True)
-        command = serve_command(
-            self.name, self.data, listen=self.listen, gossip=self.gossip, flags=self._arguments
-        )
+        command = [
+            *(sys.executable, "-m", "quorumlog", "serve"),
+            f"--name={self.name}",
+            f"--data-dir={self.data}",
+            f"--listen={self.listen}",
+            f"--gossip={self.gossip}",
+            *self._arguments,
+        ]
         environment = self._environment | dict(settings or {})
         self.tls = Tls.from_environment(environment)
         with self.output.open("ab") as output:
@@ -92,7 +97,7 @@ class NodeProcess:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                env=environment_without_settings() | environment,
+                env=_environment_without_settings() | environment,
                 start_new_session=True,
             )
 
@@ -177,3 +182,12 @@ def wait_all_serving(nodes: Sequence[NodeProcess], timeout_s: float = 30.0) -> N
                 f"{node.name} does not serve after {timeout_s:.0f} s: {node.last_output()}"
             )
         time.sleep(_POLL_S)
+
+
+def _environment_without_settings() -> dict[str, str]:
+    """The settings of this program, such as its client's certificate, are not meant for a node."""
+    return {
+        name: text
+        for name, text in os.environ.items()
+        if name == "QUORUMLOG_NO_EXTENSIONS" or not name.startswith("QUORUMLOG_")
+    }

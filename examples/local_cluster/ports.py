@@ -1,9 +1,16 @@
 """Finds free ports on loopback."""
 
 import atexit
-from contextlib import ExitStack
+import random
+import socket
+import sys
+from contextlib import ExitStack, suppress
+from typing import Final
 
-from quorumlog.testing.ports import reserve_port, text_of
+_HOST: Final = "127.0.0.1"
+_PORTS: Final = range(15_000, 32_000)
+"""The kernel never takes one of these for an outgoing connection."""
+_ATTEMPTS: Final = 100
 
 
 def free_address(workers: int = 1) -> str:
@@ -14,13 +21,19 @@ def free_address(workers: int = 1) -> str:
     Raises:
         OSError: many random ports were all in use.
     """
-    while True:
-        with ExitStack() as reserved:
-            host, port = reserved.enter_context(reserve_port()).getsockname()
-            try:
-                for number in range(1, workers):
-                    reserved.enter_context(reserve_port([port + 2 * number]))
-            except OSError:
-                continue
+    for port in random.SystemRandom().sample(_PORTS, _ATTEMPTS):
+        with suppress(OSError), ExitStack() as reserved:
+            for number in range(workers):
+                _reserve(reserved.enter_context(socket.socket()), port + 2 * number)
             atexit.register(reserved.pop_all().close)
-            return text_of((host, port))
+            return f"{_HOST}:{port}"
+    raise OSError(f"no free port found on {_HOST} in {_ATTEMPTS} attempts")
+
+
+def _reserve(holder: socket.socket, port: int) -> None:
+    # On macOS, a server can bind beside another socket only if their addresses differ.
+    holder.bind((_HOST if sys.platform == "linux" else "", port))
+    with socket.socket(type=socket.SOCK_DGRAM) as gossip:
+        gossip.bind((_HOST, port))
+    # Only now: two sockets that both had it when they were bound could share the port.
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

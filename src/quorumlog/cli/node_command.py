@@ -1,8 +1,6 @@
-"""The command line that starts one node of a cluster on this machine.
+"""The command line with which ``quorumlog dev`` starts one node of its cluster.
 
-``quorumlog dev`` and examples/local_cluster both start their nodes with it. They differ in what
-they do with the processes: ``dev`` restarts a node that ends, and the example lets its program
-kill, pause and start each node.
+The examples of earlier releases import this module.
 """
 
 import sys
