@@ -17,6 +17,7 @@ _DIGEST_BYTES: Final = 16
 _WORDS_PER_SLOT: Final = SLOT_BYTES // 8
 _MIN_SLOTS: Final = 4
 _HALVES = Struct("<QQ")
+_SLOT = Struct("<QQQ")
 
 
 def _digest(key: bytes) -> tuple[int, int]:
@@ -83,6 +84,28 @@ class KeyMap:
             if at == len(words):
                 at = 0
         return -1
+
+    def encode(self) -> bytes:
+        """For each key, in no order: its hash, and its offset plus one as 8 bytes."""
+        words = self._words
+        used = (at for at in range(0, len(words), _WORDS_PER_SLOT) if words[at + 2])
+        return b"".join([_SLOT.pack(*words[at : at + _WORDS_PER_SLOT]) for at in used])
+
+    def restore(self, encoded: bytes) -> bool:
+        """Fill an empty map from :meth:`encode`. False: that does not fit, and nothing changed."""
+        count, rest = divmod(len(encoded), SLOT_BYTES)
+        if rest or count > self.capacity:
+            return False
+        words = self._words
+        for low, high, offset_plus_one in _SLOT.iter_unpack(encoded):
+            at = low % (len(words) // _WORDS_PER_SLOT) * _WORDS_PER_SLOT
+            while words[at + 2]:
+                at = (at + _WORDS_PER_SLOT) % len(words)
+            words[at] = low
+            words[at + 1] = high
+            words[at + 2] = offset_plus_one
+        self._count = count
+        return True
 
 
 class NewestBatches:

@@ -11,6 +11,7 @@ from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.server.partition.bucket.catalog import Catalog, Erasure
 from quorumlog.server.partition.bucket.objects import decode_head, encode_object, encode_page
+from quorumlog.server.tiering.erasure_checkpoint import Checkpoint, Origin
 from quorumlog.types import Index, Offset
 
 _KEYS: Final = KeyRing("a", {"a": bytes(32)}, bytes)
@@ -22,6 +23,7 @@ CATALOG: Final = (
 _ERASED: Final = CATALOG.replaced("c/1", CATALOG.recent, 7, 1).catalog._replace(
     erasure=Erasure(1, Offset(2), Index(3), Offset(1), ("a/1", "b/1"))
 )
+_CHECKPOINT: Final = Checkpoint(Origin.of(_ERASED, 9), Offset(8), Index(9), range(1, 2), bytes(24))
 
 
 def _check_catalog(data: bytes) -> None:
@@ -33,6 +35,12 @@ def _check_catalog(data: bytes) -> None:
 
 def _check_head(data: bytes) -> None:
     expect(bool(decode_head(data, "page", _KEYS).extents), "a head has extents")
+
+
+def _check_checkpoint(data: bytes) -> None:
+    checkpoint = Checkpoint.decode(data, "erasure", _KEYS)
+    again = Checkpoint.decode(checkpoint.encode(None), "erasure", None)
+    expect(again == checkpoint, "a decoded checkpoint encodes to the same values")
 
 
 def _with_checksum(data: bytes) -> bytes:
@@ -49,5 +57,11 @@ TIERING_TARGETS: Final = (
         (StorageError,),
         lambda: [encode_page(CATALOG.recent, keys) for keys in (None, _KEYS)],
         _with_checksum,
+    ),
+    Target(
+        "erasure_checkpoint",
+        _check_checkpoint,
+        (StorageError,),
+        lambda: [_CHECKPOINT.encode(keys) for keys in (None, _KEYS)],
     ),
 )

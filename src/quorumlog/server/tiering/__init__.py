@@ -4,7 +4,8 @@ In reading order:
 
 - ``uploads.py`` moves old records to the bucket, and removes the objects of deleted records.
 - ``holders.py`` checks that all nodes of a partition could read an upload.
-- ``erasure.py`` writes objects again without the records of deleted streams.
+- ``erasure.py`` writes objects again without the records of deleted streams, and
+  ``erasure_checkpoint.py`` lets a new leader continue that.
 - ``upkeep.py`` removes the objects of purged topics.
 - ``recognition.py`` judges whether a node has the cluster's bucket, and ``identity.py`` collects
   the verdicts of all nodes.

@@ -50,6 +50,19 @@ class Deletions:
         """The number of keys."""
         return len(self._keys)
 
+    def encode_keys(self) -> bytes:
+        """The hash and the offset of each key, for :meth:`restore`. Blocks."""
+        return self._keys.encode()
+
+    def restore(self, keys: bytes, next_offset: Offset, next_index: Index) -> bool:
+        """Before the first :meth:`add`: take the keys and the end of an earlier instance that began
+        at the same place. False: they do not fit, and nothing has changed. Blocks."""
+        if not self._keys.restore(keys):
+            return False
+        self.next_offset = next_offset
+        self.next_index = next_index
+        return True
+
     def add(self, batches: Iterable[Batch], end_offset: int) -> None:
         """Add the batches from ``next_index`` on, up to ``end_offset``. Blocks.
 

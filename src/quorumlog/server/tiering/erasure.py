@@ -20,12 +20,18 @@ The catalog stores the progress as ``Erasure``: rounds are committed for the del
 ``next_offset``, and step 5 is done for those before ``complete_to``. The names of new objects have
 the number of an *attempt*, so that a late request cannot replace an object of a later attempt.
 
-A restored cluster can list objects in the folder of an earlier cluster. A round also copies those.
-That folder is not this cluster's to change, so the operator has to remove it.
+A new leader continues where the last one has stopped. During steps 1 and 3, the leader regularly
+commits the objects that it has rewritten so far, and saves a *checkpoint* of the round
+(:mod:`.erasure_checkpoint`). The wait of step 5 runs on every replica.
+
+A restored cluster can list objects in the folder of an earlier cluster. A round also copies those,
+and can commit them only all at once. That folder is not this cluster's to change, so the operator
+has to remove it.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
@@ -66,6 +72,7 @@ from quorumlog.server.partition.bucket.storage import HoldUp
 from quorumlog.server.partition.key_index import PartitionKeyIndex
 from quorumlog.server.tiering.catalog_writer import CatalogWriter
 from quorumlog.server.tiering.deletions import Deletions
+from quorumlog.server.tiering.erasure_checkpoint import Checkpoint, Origin, checkpoint_name
 from quorumlog.types import Index, Offset, RaftGroupId
 
 _log = get_logger(__name__)
@@ -78,6 +85,10 @@ _STUCK_INTERVALS: Final = 120
 
 _FOLDER_CHECK_INTERVALS: Final = 20
 """Between two listings of the folder of an earlier cluster."""
+
+_CHECKPOINT_PAUSE_FACTOR: Final = 10
+"""The next checkpoint is due after one interval of retention, or after this many times the duration
+of the last one. A checkpoint writes all pages of the catalog, of which there can be thousands."""
 
 
 class Obstacle(Enum):
@@ -134,22 +145,42 @@ class _Round:
     Attributes:
         scavenged_to: that of the partition when ``deletions`` became final. None: it is not yet.
         unchecked: the numbers of the objects that are left. None: the members are not clean yet.
-        rewritten: the new objects, by number.
+        rewritten: the new objects that are not committed yet, by number.
+        rewritten_count: the number of all objects that this leader has rewritten in the round.
+        checkpoint_due_s: when to save the next checkpoint, by the monotonic clock.
+        has_checkpoint: the bucket may have one.
     """
 
     deletions: Deletions
+    checkpoint_due_s: float
     scavenged_to: Offset | None = None
     unchecked: range | None = None
     rewritten: dict[int, Extent] = field(default_factory=dict)
+    rewritten_count: int = 0
+    has_checkpoint: bool = False
 
 
-class _Settling(NamedTuple):
-    """The wait of step 5 for late uploads. From ``due_s`` on, one more removal completes the
-    erasure before ``offset``.
+class _LateUploadWait:
+    """The wait of step 5 for late uploads, on one replica's monotonic clock.
+
+    It begins when the replica sees that a round is committed, whoever leads. So a new leader waits
+    only for the rest, and no clocks of two nodes are compared.
     """
 
-    offset: Offset
-    due_s: float
+    def __init__(self, duration_s: float) -> None:
+        self._duration_s = duration_s
+        self._offset = Offset(0)
+        self._end_s = 0.0
+
+    def observe(self, erasure: Erasure, now_s: float) -> None:
+        """Begin to wait for the committed rounds, unless a wait for earlier ones is under way."""
+        if self._offset <= erasure.complete_to < erasure.next_offset:
+            self._offset = erasure.next_offset
+            self._end_s = now_s + self._duration_s
+
+    def ended_for(self, now_s: float) -> Offset:
+        """The offset before which one more removal completes the erasure. 0 during the wait."""
+        return self._offset if now_s >= self._end_s else Offset(0)
 
 
 class PartitionErasure:
@@ -170,6 +201,7 @@ class PartitionErasure:
         self._writer = writer
         self._prepare_writes = prepare_writes
         self._leader: _Leader | None = None
+        self._late_uploads = _LateUploadWait(context.config.late_upload_s)
         self._hold_up = HoldUp(context.reader.storage)
         self._is_working = False
         self._due_s = 0.0
@@ -191,11 +223,15 @@ class PartitionErasure:
             return
         if not context.metadata.has_level(LEVEL_0_4):
             return
+        now_s = context.host.clock.monotonic_s()
+        self._late_uploads.observe(partition.machine.catalog.erasure, now_s)
         if not replica.serving:
             self._leader = None
         elif self._leader is None or self._leader.term != replica.core.term:
-            self._leader = _Leader(context, partition, self._writer, self._prepare_writes)
-        is_due = not self._is_working and context.host.clock.monotonic_s() >= self._due_s
+            self._leader = _Leader(
+                context, partition, self._writer, self._prepare_writes, self._late_uploads
+            )
+        is_due = not self._is_working and now_s >= self._due_s
         if is_due and not replica.is_low_on_space:
             self._is_working = True
             context.tasks.start(self._work(partition), "erasure")
@@ -282,6 +318,7 @@ class _Leader:
         partition: OpenPartition,
         writer: CatalogWriter,
         prepare_writes: Callable[[OpenPartition], Awaitable[None]],
+        late_uploads: _LateUploadWait,
     ) -> None:
         self.term = partition.replica.core.term
         self.unscavenged_objects: Sequence[Extent] = ()
@@ -295,11 +332,13 @@ class _Leader:
         self._storage = context.reader.storage
         self._now_s = context.host.clock.monotonic_s
         self._folder = partition_folder(context.metadata.cluster_id, partition.replica.group)
+        self._checkpoint_name = checkpoint_name(self._folder)
         self._round: _Round | None = None
+        self._has_tried_to_resume = False
         erasure = self._catalog.erasure
         self._has_unlisted = erasure.complete_to < erasure.next_offset
         """Whether the folder may have objects that a round has replaced."""
-        self._settling: _Settling | None = None
+        self._late_uploads = late_uploads
         self._progress_s = self._folder_check_s = self._now_s()
 
     @property
@@ -315,6 +354,9 @@ class _Leader:
     async def work(self) -> None:
         """Do all that is due. After an error, the next call continues."""
         await self._load_unscavenged()
+        if not self._has_tried_to_resume:
+            await self._resume()
+            self._has_tried_to_resume = True
         if self._round is None:
             await self._finish_earlier_rounds()
             self._progress_s = self._now_s()
@@ -355,7 +397,8 @@ class _Leader:
             return None
         # Each record and each command can delete at most one key.
         most_keys = log.end_offset - erasure.next_offset + log.next_index - erasure.next_index
-        return _Round(Deletions(erasure.next_offset, erasure.next_index, most_keys))
+        deletions = Deletions(erasure.next_offset, erasure.next_index, most_keys)
+        return _Round(deletions, checkpoint_due_s=self._now_s() + self._context.config.interval_s)
 
     def _lists_other_folders(self, catalog: Catalog) -> bool:
         has_objects = catalog.first_number < catalog.next_number
@@ -364,10 +407,10 @@ class _Leader:
     async def _continue(self, present: _Round) -> bool:
         """Take steps 1 to 4 of a round, from where it has stopped. Return whether it
         is committed."""
-        if present.scavenged_to is None:
-            await self._read_deletions(present.deletions)
-            present.scavenged_to = self._scavenged_to
         if present.unchecked is None:
+            if present.scavenged_to is None:
+                await self._read_deletions(present)
+                present.scavenged_to = self._scavenged_to
             if present.deletions and not await self._are_members_clean(present.scavenged_to):
                 return False
             # An upload that is under way may have read the log before it was clean.
@@ -380,19 +423,20 @@ class _Leader:
         await self._commit_round(present)
         return True
 
-    async def _read_deletions(self, deletions: Deletions) -> None:
+    async def _read_deletions(self, present: _Round) -> None:
         """Step 1: collect the deletions up to ``scavenged_to``.
 
         That goal may move meanwhile, and this follows it, because a release before 0.8 may have
         removed a tombstone of this round in favor of a later one. If ``deletions`` has no memory
         for further keys, this stops early, and the next round reads the rest.
         """
+        deletions = present.deletions
         while deletions.next_offset < self._scavenged_to and not deletions.is_full:
             async with self._context.slot:
                 batches = await self._batches_from(deletions.next_index)
                 add = partial(deletions.add, batches, self._scavenged_to)
                 await self._context.host.executor.run(add)
-            self._progress_s = self._now_s()
+            await self._note_progress(present)
 
     async def _batches_from(self, index: Index) -> Iterable[Batch]:
         """Some batches from ``index`` on, or from the first one that is not deleted."""
@@ -421,6 +465,10 @@ class _Leader:
             return
         page = await self._reader.objects_in(catalog, first // catalog.page_objects)
         objects = [each for each in page if each.number in unchecked]
+        is_past_deletions = objects[0].extent.base_offset >= present.deletions.next_offset
+        if is_past_deletions and not self._lists_other_folders(catalog):
+            present.unchecked = range(0)  # a deletion concerns only earlier records
+            return
         suspects = await self._may_have_deleted(objects, present.deletions)
         for listed, is_suspect in zip(objects, suspects, strict=True):
             is_elsewhere = catalog.folder_of(listed.number) != self._folder
@@ -429,7 +477,7 @@ class _Leader:
             if is_suspect or is_elsewhere or is_trimmed:
                 await self._rewrite(present, listed, is_elsewhere)
             present.unchecked = range(listed.number + 1, unchecked.stop)
-            self._progress_s = self._now_s()
+            await self._note_progress(present)
 
     async def _may_have_deleted(
         self, objects: Sequence[ListedObject], deletions: Deletions
@@ -464,35 +512,43 @@ class _Leader:
             )
             await self._storage.put(own.object_name(listed.number, extent), data)
         present.rewritten[listed.number] = extent
+        present.rewritten_count += 1
 
     async def _commit_round(self, present: _Round) -> None:
-        """Step 4: commit the progress, with a new generation if objects were rewritten."""
+        """Step 4: commit the last rewritten objects, and that the round is done."""
         deletions = present.deletions
-        async with self._writer.lock:
-            catalog = self._catalog
-            before = catalog.erasure
-            others = {folder.name for folder in catalog.folders} - {self._folder}
-            # A round without deletions has nothing that a late upload could bring back.
-            is_complete = not deletions and before.complete_to == before.next_offset
-            after = Erasure(
-                step=before.step + 1,
-                next_offset=deletions.next_offset,
-                next_index=deletions.next_index,
-                complete_to=deletions.next_offset if is_complete else before.complete_to,
-                former_folders=tuple(sorted(others.union(before.former_folders))),
-            )
-            if present.rewritten and catalog.first_number < catalog.next_number:
-                catalog = await self._write_generation(catalog, present.rewritten)
-            await self._commit(catalog._replace(erasure=after))
-        if deletions or present.rewritten:
+        before = self._catalog.erasure
+        # A round without deletions has nothing that a late upload could bring back.
+        is_complete = not deletions and before.complete_to == before.next_offset
+        after = before._replace(
+            next_offset=deletions.next_offset,
+            next_index=deletions.next_index,
+            complete_to=deletions.next_offset if is_complete else before.complete_to,
+        )
+        await self._commit_rewritten(present, after)
+        if present.has_checkpoint:
+            self._has_unlisted = True
+        if deletions or present.rewritten_count:
             self._has_unlisted = True
             _log.info(
                 "objects_rewritten",
                 partition=self._partition.name,
                 before_offset=after.next_offset,
                 keys=len(deletions),
-                objects=len(present.rewritten),
+                objects=present.rewritten_count,
             )
+
+    async def _commit_rewritten(self, present: _Round, erasure: Erasure) -> None:
+        """Commit ``erasure``, with a new generation if objects were rewritten since the last."""
+        async with self._writer.lock:
+            catalog = self._catalog
+            others = {folder.name for folder in catalog.folders} - {self._folder}
+            former_folders = tuple(sorted(others.union(erasure.former_folders)))
+            next_step = erasure._replace(step=erasure.step + 1, former_folders=former_folders)
+            if present.rewritten and catalog.first_number < catalog.next_number:
+                catalog = await self._write_generation(catalog, present.rewritten)
+            await self._commit(catalog._replace(erasure=next_step))
+        present.rewritten = {}
 
     async def _write_generation(self, catalog: Catalog, rewritten: Mapping[int, Extent]) -> Catalog:
         """Store the pages of a catalog that has ``rewritten`` in the place of the old objects."""
@@ -515,6 +571,73 @@ class _Leader:
         await self._writer.commit(catalog.merged(self._catalog))
         self._progress_s = self._now_s()
 
+    # -- checkpoints ---------------------------------------------------------------------------
+
+    async def _resume(self) -> None:
+        """Take over the unfinished round of an earlier leader, if it has left a checkpoint."""
+        present = self._next_round()
+        if present is None:
+            return
+        name, executor = self._checkpoint_name, self._context.host.executor
+        try:
+            encoded = await self._storage.get(name)
+            decode = partial(Checkpoint.decode, encoded, name, self._storage.config.keys)
+            saved = await executor.run(decode)
+        except FileNotFoundError:
+            return
+        except StorageError as error:
+            self._storage.failed(error)
+            return
+        if not saved.origin.is_valid_in(self._origin()):
+            return
+        restore = partial(
+            present.deletions.restore, saved.deleted_keys, saved.next_offset, saved.next_index
+        )
+        if await executor.run(restore):
+            present.unchecked = saved.unchecked
+            present.has_checkpoint = True
+            self._round = present
+            # The earlier leader has taken step 5 before it began the round.
+            self.erased_to = saved.origin.start_offset
+
+    def _origin(self) -> Origin:
+        return Origin.of(self._catalog, self._replica.applied_index)
+
+    async def _note_progress(self, present: _Round) -> None:
+        """Call this after each part of steps 1 and 3. It saves a checkpoint if one is due."""
+        start_s = self._progress_s = self._now_s()
+        if start_s < present.checkpoint_due_s:
+            return
+        if present.rewritten and self._lists_other_folders(self._catalog):
+            return  # a generation has all its objects in one folder
+        # The round can do without a checkpoint. If the bucket has failed, its next request will.
+        with suppress(Unavailable, ConfigError, DiskFull):
+            await self._save_checkpoint(present)
+        now_s = self._now_s()
+        pause_s = max(self._context.config.interval_s, _CHECKPOINT_PAUSE_FACTOR * (now_s - start_s))
+        present.checkpoint_due_s = now_s + pause_s
+
+    async def _save_checkpoint(self, present: _Round) -> None:
+        """Commit the rewritten objects, and only then store that they are checked."""
+        await self._prepare_writes()
+        if present.rewritten:
+            await self._commit_rewritten(present, self._catalog.erasure)
+        origin, deletions = self._origin(), present.deletions
+
+        def encode() -> bytes:
+            checkpoint = Checkpoint(
+                origin=origin,
+                next_offset=deletions.next_offset,
+                next_index=deletions.next_index,
+                unchecked=present.unchecked,
+                deleted_keys=deletions.encode_keys(),
+            )
+            return checkpoint.encode(self._storage.config.keys)
+
+        encoded = await self._context.host.executor.run(encode)
+        present.has_checkpoint = True
+        await self._storage.put(self._checkpoint_name, encoded)
+
     # -- what the catalog no longer lists ------------------------------------------------------
 
     async def _finish_earlier_rounds(self) -> None:
@@ -525,20 +648,15 @@ class _Leader:
         await self._forget_removed_folders()
         erasure = self._catalog.erasure
         self.erased_to = erasure.next_offset
-        if erasure.complete_to == erasure.next_offset:
-            return
-        if self._settling is None:
-            due_s = self._now_s() + self._context.config.late_upload_s
-            self._settling = _Settling(erasure.next_offset, due_s)
-        if self._now_s() >= self._settling.due_s and not erasure.former_folders:
+        self._late_uploads.observe(erasure, self._now_s())
+        offset = self._late_uploads.ended_for(self._now_s())
+        if offset > erasure.complete_to and not erasure.former_folders:
             await self._remove_unlisted()
-            offset = self._settling.offset
             await self._commit_erasure(erasure._replace(complete_to=offset))
-            self._settling = None
             _log.info("erasure_completed", partition=self._partition.name, before_offset=offset)
 
     async def _remove_unlisted(self) -> None:
-        """Remove replaced objects and pages, and those that were never committed.
+        """Remove replaced objects and pages, those that were never committed, and the checkpoint.
 
         A removal may take effect at any later time. That is safe, because none of these names is
         ever committed: this leader was still the leader after it had seen them, and all later
@@ -550,9 +668,10 @@ class _Leader:
             catalog = self._catalog
         listed = {each.name async for each in self._reader.objects_of(catalog)}
         listed.update(map(catalog.page_name, catalog.pages))
-        await self._storage.delete(
-            each for each in names if each not in listed and is_of_a_catalog(each)
-        )
+        unlisted = [each for each in names if each not in listed and is_of_a_catalog(each)]
+        # By prefix, for the temporary files of a bucket that is a folder.
+        checkpoints = [each for each in names if each.startswith(self._checkpoint_name)]
+        await self._storage.delete(unlisted + checkpoints)
 
     async def _forget_removed_folders(self) -> None:
         """Take the folders of earlier clusters that the operator has removed out of the catalog."""
