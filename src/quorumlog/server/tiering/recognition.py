@@ -16,8 +16,8 @@ has a leader. A node waits for the catalogs before it announces itself, so that 
 a bucket that they show to be wrong. ``identity.py`` collects the reports of the other nodes, and
 calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
 
-A *survey* is one round in which a node asks the others for their reports. A node is *confirmed*
-once its verdict is that its bucket is right. Only a confirmed node uploads or deletes objects.
+A node is *confirmed* once its verdict is that its bucket is right. Only a confirmed node uploads or
+deletes objects.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -117,7 +117,7 @@ class Recognition:
         if unknown and not await self._registry.partitions():
             return Verdict(reason=f"{unknown} has no leader, and may have objects")
         if not self.is_announced:
-            # Of two nodes that do this at once, at least one sees the other in its next survey.
+            # Of two nodes that do this at once, at least one sees the other in its next poll.
             await self._announce()
             return Verdict(reason="it has just started")
         return await self._by_majority(others)
