@@ -1,13 +1,19 @@
-"""Serves the table that many groups of Kafka's clients share.
+"""Stores many Kafka consumer groups in one table, so that a group needs no Raft group of its own.
 
-A group has the same keys here as in a table of its own, each behind the group's *scope*: a hash of
-its id. Callers see only that part, as if it were a table (:class:`SharedGroup`). A group exists
-while it has the key ``SHARED_ID``.
+A group has the same keys here as it would in its own table, behind a prefix, its *scope*::
 
-One rule tells where a group lives: **as soon as its own table exists, this table refuses it.** The
-leader learns that from its copy of the metadata, which may be older than that of an earlier leader.
-So each creation and each move stores the index of the metadata that it has relied on, and a leader
-serves only when it has applied that index.
+    SCOPE/id               the group id and its owner. The group exists while it has this key
+    SCOPE/position/...     its committed offsets, and so on (``protocol/group_keys.py``)
+    metadata-index         of the whole table, see below
+
+:class:`SharedGroups` creates, lists, deletes and moves groups. :class:`SharedGroup` reads and
+writes the keys of one, and looks like a table to its callers.
+
+A group can get its own table later, and then moves there (:mod:`.moving`). It must never be served
+in both places, so **this table refuses a group as soon as the group's own table exists.** The
+leader sees that in its copy of the cluster metadata. A new leader's copy may lag, and not show the
+table yet. So each creation and each move stores the leader's metadata index as a fence, and a later
+leader serves no group until it has applied the metadata up to there.
 """
 
 import hashlib
@@ -44,11 +50,12 @@ _log = get_logger(__name__)
 MAX_ID_BYTES: Final = 2**15 - 1
 """As in Kafka's protocol."""
 MAX_GROUP_BYTES: Final = 32 * 1024 * 1024
-"""A group gets no further key at this size, so that it cannot take the room of all others."""
+"""A group cannot grow beyond this size, so that one group does not fill the table."""
 ROOM_FOR_NEW_GROUPS: Final = 0.75
-"""No group is created while the table is fuller than this, so the present ones can still grow."""
+"""No group is created once this share of the table is used, so existing groups can still grow."""
 
 _USUAL_VALUE_BYTES: Final = 256
+"""Replacing a value by one of up to this size does not count as growth."""
 _SCOPE_DIGITS: Final = 40
 _KEYS_PER_BATCH: Final = 1000
 _GROUPS_PER_PAGE: Final = 1000
@@ -61,22 +68,26 @@ def room_for_new_groups_bytes() -> int:
 
 
 def scope_of(group: str) -> str:
-    """The beginning of all keys of a group. An id itself may be longer than a key."""
+    """The prefix of all keys of a group. It is a hash, because an id may be longer than a key."""
     return f"{hashlib.sha256(group.encode()).hexdigest()[:_SCOPE_DIGITS]}/"
 
 
 def id_at(state: TableState, scope: str) -> SharedId | None:
+    """The id and the owner of the group with this scope, also if it is moving out."""
     return keys.decode(SharedId, value_of(state, scope + keys.SHARED_ID))
 
 
-class _Counts:
-    """How many shared groups count for each subject of ``quotas``. A leader reads all groups once,
-    and then notes its own changes. Otherwise each new group would have to read all others."""
+class _QuotaCounts:
+    """A cache of the number of shared groups for each subject of a quota.
+
+    A leader counts all groups once, and then adds its own changes. Otherwise each creation would
+    scan the table.
+    """
 
     def __init__(self, replica: TableReplica, quotas: Quotas) -> None:
         self.by_subject: Counter[str] = Counter()
         self._quotas = quotas
-        self._courier = replica.courier  # each leadership has its own
+        self._courier = replica.courier  # a new object in each term, so it identifies the term
         for scope in scopes_of(replica.state):
             if (group := id_at(replica.state, scope)) is not None:
                 self.add(group, 1)
@@ -85,7 +96,8 @@ class _Counts:
         for subject in self._quotas.subjects_of_shared(group):
             self.by_subject[subject] += change
 
-    def holds_for(self, replica: TableReplica, quotas: Quotas) -> bool:
+    def is_valid_for(self, replica: TableReplica, quotas: Quotas) -> bool:
+        """Whether neither the leader nor the quotas have changed since the count."""
         return replica.courier is self._courier and quotas is self._quotas
 
 
@@ -96,10 +108,10 @@ class SharedGroups:
         self.server = server
         self.replica = server.replica
         self._metadata = metadata
-        self._counts: _Counts | None = None
+        self._counts: _QuotaCounts | None = None
 
     def group(self, group: str) -> "SharedGroup":
-        """Return the part of the table for this id, whether or not the group exists."""
+        """Return the view of one group's keys, whether or not the group exists."""
         return SharedGroup(self, group)
 
     def has_own_table(self, group: str) -> bool:
@@ -111,25 +123,28 @@ class SharedGroups:
         return None if found is None or self.has_own_table(found.group) else found.group
 
     def check_metadata(self) -> None:
-        """Raise Unavailable if an earlier leader has relied on newer metadata than this one has."""
-        if self._metadata.applied_index < self._needed_index():
+        """Raise Unavailable if this node has not applied the metadata up to the fence."""
+        if self._metadata.applied_index < self._fence_index():
             raise Unavailable("this node's metadata is not up to date yet")
 
-    def _needed_index(self) -> int:
+    def _fence_index(self) -> int:
+        """The highest metadata index that a leader has stored, or 0."""
         state = self.replica.state
         row = state.rows.get(keys.METADATA_INDEX.encode())
+        restore_revision = state.skipped.stop
         # A row from before a restore has an index of another cluster.
-        if row is None or row.revision <= state.skipped.stop:
+        if row is None or row.revision <= restore_revision:
             return 0
         return keys.number_of(row.value) or 0
 
-    def _rely_on_metadata(self) -> None:
-        """Make later leaders wait until they know what this one knows now."""
+    def _raise_fence(self) -> None:
+        """Make later leaders wait until their metadata is as new as this node's."""
         index = self._metadata.applied_index
-        if index > self._needed_index():
+        if index > self._fence_index():
             write_keys(self.replica, [(keys.METADATA_INDEX, b"%d" % index)])
 
     async def list(self, request: pb.ListSharedGroupsRequest) -> pb.ListSharedGroupsResponse:
+        """Return a page of group ids. Its cursor is empty after the last page."""
         await self.replica.log.confirm()
         await self.replica.lead()
         response = pb.ListSharedGroupsResponse()
@@ -147,88 +162,96 @@ class SharedGroups:
 
     async def create(self, group: str, owner: str) -> None:
         """Create a group unless it exists. Also raises NotFound, QuotaExceeded and TableFull."""
-        if (size_bytes := len(group.encode())) > MAX_ID_BYTES:
+        size_bytes = len(group.encode())
+        if size_bytes > MAX_ID_BYTES:
             raise InvalidArgument(
                 f"a group id must have at most {MAX_ID_BYTES} bytes, not {size_bytes}"
             )
-        part = self.group(group)
+        view = self.group(group)
         await self.replica.lead()
-        part.check_is_here()
-        if not part.created_revision:
-            limit_bytes = room_for_new_groups_bytes()
-            if self.replica.state.size_bytes > limit_bytes:
-                # Kafka's clients get only a code.
-                _log.warning("shared_groups_full", table=SHARED_GROUPS, limit_bytes=limit_bytes)
-                raise TableFull(SHARED_GROUPS, limit_bytes)
+        view.check_is_here()
+        if not view.created_revision:
             new = SharedId(group, owner)
-            metadata = self._metadata
-            metadata.quotas.check_shared_group(new, self._count, metadata.topics, metadata.policy)
-            self._rely_on_metadata()
-            write_keys(self.replica, [(part.scope + keys.SHARED_ID, keys.encode(new))])
+            self._check_limits(new)
+            self._raise_fence()
+            write_keys(self.replica, [(view.scope + keys.SHARED_ID, keys.encode(new))])
             if self._counts is not None:
                 self._counts.add(new, 1)
         await self.replica.committed()
 
+    def _check_limits(self, new: SharedId) -> None:
+        """Raise TableFull or QuotaExceeded unless there is room for one more group."""
+        limit_bytes = room_for_new_groups_bytes()
+        if self.replica.state.size_bytes > limit_bytes:
+            # Logged, because a Kafka client gets only an error code.
+            _log.warning("shared_groups_full", table=SHARED_GROUPS, limit_bytes=limit_bytes)
+            raise TableFull(SHARED_GROUPS, limit_bytes)
+        metadata = self._metadata
+        metadata.quotas.check_shared_group(new, self._count, metadata.topics, metadata.policy)
+
     def _count(self, subject: str) -> int:
         """The number of groups here that count for the subject of a quota."""
         quotas = self._metadata.quotas
-        if self._counts is None or not self._counts.holds_for(self.replica, quotas):
-            self._counts = _Counts(self.replica, quotas)
+        if self._counts is None or not self._counts.is_valid_for(self.replica, quotas):
+            self._counts = _QuotaCounts(self.replica, quotas)
         return self._counts.by_subject[subject]
 
     async def delete(self, group: str) -> None:
-        """Delete a group with its positions. Also raises NotFound and UnsafeChange."""
-        part = self.group(group)
+        """Delete a group with its committed offsets. Also raises NotFound and UnsafeChange."""
+        view = self.group(group)
         await self.replica.log.confirm()
         await self.replica.lead()
-        part.check_exists()
-        use = why_in_use(self.replica.state, part.scope)
+        view.check_exists()
+        use = why_in_use(self.replica.state, view.scope)
         if use is not None:
-            raise UnsafeChange(f"group {part.shown!r} {use}")
-        self.remove(part.scope)
+            raise UnsafeChange(f"group {view.shown!r} {use}")
+        self.remove(view.scope)
         await self.replica.committed()
 
     def remove(self, scope: str, moved_to: bytes | None = None) -> None:
-        """Append the deletion of all keys of a group.
+        """Append the deletion of all keys of a group, without waiting for the commit.
 
-        ``moved_to`` is the place of its copy. With that in a row, a restore keeps the deletion only
-        together with the copy. The row is in the first batch: as a batch of its own, it could take
-        the room that the deletion needs in an overloaded table, again in each attempt.
-
-        A large group takes several batches, and a crash may keep only the first. So the positions
-        go before their notes, and the keys that make the group exist and expire go last.
+        Args:
+            moved_to: after a move, ``RAFT_GROUP/END_OFFSET`` of the copy in the group's own table.
+                It is stored, so that a restore keeps the deletion only if it also has the copy.
         """
         group = id_at(self.replica.state, scope)
-        last = scope + keys.UNUSED, scope + keys.SHARED_ID
-        found = [key for key, _ in rows_of(self.replica.state, scope)]
-        found.sort(key=lambda key: (key in last, not key.startswith(scope + keys.POSITION)))
-        writes: list[tuple[str, bytes | None]] = [(key, None) for key in found]
+        writes: list[tuple[str, bytes | None]] = []
         if moved_to is not None:
-            writes.insert(0, (keys.MOVED_OUT, moved_to))
+            # In the same batch as the first deletions. In an overloaded table, a batch of its own
+            # could take the room that they need, again in each attempt.
+            writes.append((keys.MOVED_OUT, moved_to))
+        writes += [(key, None) for key in _keys_in_deletion_order(self.replica.state, scope)]
         write_keys(self.replica, writes)
         if self._counts is not None and group is not None:
             self._counts.add(group, -1)
 
     async def move(self, group: str, request: pb.MoveSharedGroupRequest) -> pb.ListResponse:
-        """Return a page of the keys of a group that has got its own table, or delete them when that
-        table has them. The keys do not change in between, because this table refuses the group."""
-        part = self.group(group)
+        """Serve a request of the group's own table, which is taking the group over.
+
+        That table first reads the keys, page by page. When it has committed them, it sends
+        ``copied_end``, and they are deleted here. They do not change in between, because this table
+        refuses the group.
+        """
+        view = self.group(group)
         await self.replica.lead()
         self.check_metadata()
         if request.target >= self._metadata.next_group:
-            raise Unavailable(f"this node does not know the table of group {part.shown!r} yet")
+            raise Unavailable(f"this node does not know the table of group {view.shown!r} yet")
         # A late request must not delete a later group with this id.
         if self._metadata.group(RaftGroupId(request.target)) is None:
-            raise NotFound(f"the table of group {part.shown!r} was deleted")
-        self._rely_on_metadata()
+            raise NotFound(f"the table of group {view.shown!r} was deleted")
+        self._raise_fence()
         if not request.copied_end:
-            return await self._keys_to_move(part.scope, request.after)
-        if id_at(self.replica.state, part.scope) is not None:
-            self.remove(part.scope, moved_to=b"%d/%d" % (request.target, request.copied_end))
+            return await self._keys_to_move(view.scope, request.after)
+        if id_at(self.replica.state, view.scope) is not None:
+            self.remove(view.scope, moved_to=b"%d/%d" % (request.target, request.copied_end))
         await self.replica.committed()
         return pb.ListResponse()
 
     async def _keys_to_move(self, scope: str, after: str) -> pb.ListResponse:
+        """A page of a group's keys without their scope. It omits the keys that only this table
+        needs, and the members from before a restore."""
         page = await self.server.list(pb.ListRequest(prefix=scope, after=scope + after))
         last_restored_lease = self.server.first_token + self.replica.state.skipped.stop
         response = pb.ListResponse(has_more=page.has_more)
@@ -241,7 +264,7 @@ class SharedGroups:
 
 
 class SharedGroup:
-    """One group's part of the shared table, with the calls of a ``TableServer`` that groups need.
+    """One group's keys in the shared table, behind the methods of ``TableServer`` that groups use.
 
     A group that does not exist has no keys, and refuses writes. All calls raise NotFound if the
     group has a table of its own.
@@ -250,19 +273,21 @@ class SharedGroup:
     def __init__(self, groups: SharedGroups, group: str) -> None:
         self.scope = scope_of(group)
         self.shown = group[:_SHOWN_CHARACTERS]
-        """The id in errors."""
+        """The group id, shortened for error messages."""
         self._group = group
         self._groups = groups
 
     @property
     def created_revision(self) -> int:
-        """Tells the group from an earlier one with its id. 0: it does not live here."""
+        """The revision at which the group was created, which differs from that of an earlier group
+        with the same id. 0: it does not exist, or has its own table."""
         row = self._groups.replica.state.rows.get((self.scope + keys.SHARED_ID).encode())
         if row is None or self._groups.has_own_table(self._group):
             return 0
         return row.created_revision
 
     def check_is_here(self) -> None:
+        """Raise NotFound if the group has its own table, and Unavailable if that is not known."""
         self._groups.check_metadata()
         if self._groups.has_own_table(self._group):
             raise NotFound(f"group {self.shown!r} has moved to a table of its own: try again")
@@ -289,7 +314,8 @@ class SharedGroup:
         return response
 
     def _finish_read(self, entries: Iterable[pb.Entry]) -> None:
-        # After the read, which may have found no keys because they have moved.
+        """Strip the scope from the keys that were read."""
+        # Checked after the read, which may have found no keys because they have just moved.
         self.check_is_here()
         for entry in entries:
             entry.key = entry.key.removeprefix(self.scope)
@@ -299,34 +325,38 @@ class SharedGroup:
     ) -> Sequence[Outcome]:
         scoped = [self._scoped(command) for command in requested]
         await self._groups.replica.lead()
-        # The server appends without a wait, so these checks still hold then.
+        # The server appends before its first suspension, so these checks still hold then.
         self.check_exists()
         self._check_room(scoped)
         return await self._groups.server.write(scoped, admission)
 
     def _scoped(self, command: pb.Command) -> pb.Command:
-        """Return the command for the whole table. Leases and fencing tokens are refused, because
-        they belong to that, and so to other groups too."""
+        """Return ``command`` with the scope before each key.
+
+        Raises InvalidArgument for leases and fencing tokens, which belong to the whole table and so
+        would reach other groups.
+        """
         given = command.transaction
-        plain = pb.Transaction(comparisons=given.comparisons)
+        # Copy only what is allowed. If the copy differs, the command had something else.
+        allowed = pb.Transaction(comparisons=given.comparisons)
         for change in given.changes:
             value = change.value if change.HasField("value") else None
             if change.key != keys.SHARED_ID:
-                plain.changes.add(key=change.key, value=value)
-        if not command.HasField("transaction") or plain != given:
+                allowed.changes.add(key=change.key, value=value)
+        if not command.HasField("transaction") or allowed != given:
             raise InvalidArgument(
                 f"group {self.shown!r} is in a shared table, where a command can only compare, put "
                 f"and delete keys other than {keys.SHARED_ID!r}"
             )
-        for comparison in plain.comparisons:
+        for comparison in allowed.comparisons:
             comparison.key = self.scope + comparison.key
-        for change in plain.changes:
+        for change in allowed.changes:
             change.key = self.scope + change.key
-        return pb.Command(request_id=command.request_id, transaction=plain)
+        return pb.Command(request_id=command.request_id, transaction=allowed)
 
     def _check_room(self, commands: Sequence[pb.Command]) -> None:
-        """Raise TableFull if a group at its limit would grow. A usual commit replaces values by
-        others of about their size, and does not have to measure the group."""
+        """Raise TableFull if a group at its limit would grow. A usual offset commit only replaces
+        small values, and skips the scan that measures the group."""
         state = self._groups.replica.state
         changes = (change for command in commands for change in command.transaction.changes)
         if not any(_grows(state, change) for change in changes):
@@ -338,6 +368,23 @@ class SharedGroup:
             raise TableFull(SHARED_GROUP + self.shown, MAX_GROUP_BYTES)
 
 
+def _keys_in_deletion_order(state: TableState, scope: str) -> list[str]:
+    """All keys of a group, ordered so that a crash can interrupt their deletion after any batch.
+
+    The committed offsets go first, before the keys that describe them. The keys by which the group
+    exists and expires go last, so that a half-deleted group is still found.
+    """
+    offsets, others, last = [], [], []
+    for key, _ in rows_of(state, scope):
+        if key.startswith(scope + keys.POSITION):
+            offsets.append(key)
+        elif key in (scope + keys.UNUSED, scope + keys.SHARED_ID):
+            last.append(key)
+        else:
+            others.append(key)
+    return offsets + others + last
+
+
 def _grows(state: TableState, change: pb.Change) -> bool:
     if not change.HasField("value"):
         return False
@@ -346,7 +393,8 @@ def _grows(state: TableState, change: pb.Change) -> bool:
 
 
 def write_keys(replica: TableReplica, writes: Iterable[tuple[str, bytes | None]]) -> None:
-    """Append small values, and delete the keys that have None, in this order and without a wait."""
+    """Append these writes of small values in order, without waiting for their commit. A value of
+    None deletes its key."""
     remaining = iter(writes)
     while some := list(islice(remaining, _KEYS_PER_BATCH)):
         changes = replica.new_changes()
