@@ -1,17 +1,23 @@
-"""Makes a closed replica the only voter of its group, in a new generation. Every call blocks.
+"""Forces a Raft group that has lost its majority to continue with one replica as its only voter.
 
-A replica that was resyncing first gets what its quarantined directories have beyond its log
-(:mod:`quorumlog.replication.quarantine.splice`). Then the log gets these batches, in the first term
-of the generation (:mod:`.generations`):
+This is the step on disk of a recovery, like etcd's ``--force-new-cluster``. The replica is closed,
+and every call blocks. The old members may return with batches that this replica never had, so its
+log jumps to a new *generation*: terms and indexes far above theirs (:mod:`.generations`)::
 
-1. A configuration with only this node. It comes first, so that a replica which is opened after a
-   crash does not bring the new term to the old members.
-2. What the caller appends to skip the offsets of lost records.
-3. Gaps up to the first index of the generation, and there the configuration again.
+    the surviving log | configuration | skipped offsets | gaps ... | configuration
+                        ^ the generation's first term                ^ its first index
 
-Then the term is raised once more, which marks the takeover as complete. Until then it is repeated
-after a crash. The node's list of groups keeps that mark even if the directory is lost, so a later
-loss never passes for a takeover that is still to be done.
+1. Salvage what the replica has beyond the end of its log: batches in quarantined directories, and a
+   snapshot from the old leader.
+2. Append a configuration with only this node. It is the first batch of the new term, so that a
+   replica which is opened after a crash does not bring that term to the old members.
+3. Let the caller skip the offsets that lost records may have had.
+4. Fill the indexes up to the generation's first one with gap batches, and append the configuration
+   there again.
+5. Sync the log, and then save a higher term, which marks the takeover as complete.
+
+After a crash before step 5, all steps are repeated. The node's list of groups also stores the term
+of step 5, so the takeover does not run again if the replica's directory is lost later.
 """
 
 from collections.abc import Callable
@@ -32,12 +38,13 @@ from quorumlog.replication.quarantine import splice
 from quorumlog.types import NodeId, RaftGroupId, Term
 
 _UNFINISHED_TERMS: Final = 1024
-"""The terms at the start of a generation that belong to an unfinished takeover. The replica may
-elect itself in them, while its node replays old metadata after a crash."""
+"""Step 5 saves a term this far above the generation's first one. One would not do: after a crash,
+the replica may elect itself a few times while its node replays old metadata."""
 
 _ANY_INDEX: Final = (1 << 64) - 1
 
 SkipOffsets = Callable[[Log, Term], None]
+"""Step 3: appends batches of the given term that move the end offset of the log."""
 
 
 class Takeover:
@@ -63,32 +70,33 @@ class Takeover:
         self._final_term = Term(generation.first_term + _UNFINISHED_TERMS)
 
     def is_complete(self) -> bool:
-        return (self._files.listed.term_bound(self._group) or 0) > self._final_term
+        """Whether step 5 is done, according to the node's list of groups."""
+        term_bound = self._files.listed.term_bound(self._group) or 0
+        return term_bound > self._final_term
 
     def run(self, config: LogConfig, skip_offsets: SkipOffsets) -> None:
-        """Durable when it returns. Raises as :meth:`GroupFiles.open`."""
+        """Take all steps. They are durable on return. Raises as :meth:`GroupFiles.open`."""
         with closing(self._open(config)) as opened:
             log = opened.log
-            # A log with batches and without this file counts as damaged.
+            # Before any append: a log with batches and no hard state file counts as corrupt.
             opened.hard_state_file.save(opened.hard_state)
             if opened.recovering and self._generation.loss is Loss.NEWEST:
-                self._take_quarantined(log, opened.hard_state.term)
-            self._reach_received_state(log)
+                self._salvage_quarantined(log, opened.hard_state.term)
+            self._extend_to_snapshot(log)
             term = max(self._generation.first_term, opened.hard_state.term, log.last_term)
-            self._append_members(log, term)
+            self._append_configuration(log, term)
             if self._generation.loss is not Loss.NOTHING:
                 skip_offsets(log, term)
-            first_index = self._generation.first_index
-            while (count := min(first_index - log.next_index, MAX_GAP)) > 0:
-                time_ms = log.last_timestamp_ms
-                log.append([gap_batch(log.next_index, count, log.end_offset, 0, term, time_ms)])
-            self._append_members(log, term)
+            self._fill_to_first_index(log, term)
+            self._append_configuration(log, term)
             log.sync()
             if opened.recovering:
                 remove_marker(self._disk, self._directory)
             opened.hard_state_file.save(HardState(max(term, self._final_term)))
 
     def _open(self, config: LogConfig) -> OpenedFiles:
+        """Open the replica's files. If they are corrupt, and the recovery may lose everything,
+        quarantine them and begin with an empty log."""
         try:
             return self._files.open(self._group, config)
         except Corrupt as error:
@@ -97,7 +105,9 @@ class Takeover:
             self._files.start_resync(self._group, error.damage)
         return self._files.open(self._group, config)
 
-    def _take_quarantined(self, log: Log, term: Term) -> None:
+    def _salvage_quarantined(self, log: Log, term: Term) -> None:
+        """Step 1, for a replica that was resyncing: append the batches from its quarantined
+        directories that continue its log (:mod:`quorumlog.replication.quarantine.splice`)."""
         disk = self._disk
         directories = quarantined_directories(disk, self._directory)
         segments = splice.usable_segments(disk, directories, self._group, self._node_id, log.keys)
@@ -105,22 +115,35 @@ class Takeover:
         if found is not None:
             splice.carry_out(disk, found, log, self._clock.wall_ms())
 
-    def _reach_received_state(self, log: Log) -> None:
-        """A replica that was catching up may have the leader's state of a batch that its log has
-        not reached. Only that state lists the objects in the bucket, so a gap leads up to it."""
-        state = load_newest(self._disk, self._directory, _ANY_INDEX).snapshot
-        if state is None or state.origin is None:
-            return
-        time_ms = max(state.timestamp_ms, log.last_timestamp_ms)
-        while (indexes := state.index - log.last_index) > 0:
-            offsets = state.next_offset - log.end_offset
-            # Each further gap needs an index.
-            further = max(0, offsets - 1) // MAX_GAP
-            indexes, offsets = min(indexes - further, MAX_GAP), min(offsets, MAX_GAP)
-            gap = gap_batch(log.next_index, indexes, log.end_offset, offsets, state.term, time_ms)
+    def _extend_to_snapshot(self, log: Log) -> None:
+        """Step 1, for a replica that was catching up: it may have the leader's snapshot of a batch
+        beyond its log. Only that snapshot lists the objects in the bucket, so append gaps up to its
+        index and offset."""
+        snapshot = load_newest(self._disk, self._directory, _ANY_INDEX).snapshot
+        if snapshot is None or snapshot.origin is None:
+            return  # a snapshot without an origin was made from this log
+        time_ms = max(snapshot.timestamp_ms, log.last_timestamp_ms)
+        while log.last_index < snapshot.index:
+            missing_indexes = snapshot.index - log.last_index
+            missing_offsets = snapshot.next_offset - log.end_offset
+            # One gap covers at most MAX_GAP offsets. Leave an index for each gap that must follow.
+            later_gaps = max(0, missing_offsets - 1) // MAX_GAP
+            indexes = min(missing_indexes - later_gaps, MAX_GAP)
+            offsets = min(missing_offsets, MAX_GAP)
+            gap = gap_batch(
+                log.next_index, indexes, log.end_offset, offsets, snapshot.term, time_ms
+            )
             log.append([gap])
 
-    def _append_members(self, log: Log, term: Term) -> None:
+    def _fill_to_first_index(self, log: Log, term: Term) -> None:
+        """Step 4: append gaps that take indexes, but no offsets."""
+        first_index = self._generation.first_index
+        while log.next_index < first_index:
+            indexes = min(first_index - log.next_index, MAX_GAP)
+            time_ms = log.last_timestamp_ms
+            log.append([gap_batch(log.next_index, indexes, log.end_offset, 0, term, time_ms)])
+
+    def _append_configuration(self, log: Log, term: Term) -> None:
         time_ms = max(self._clock.wall_ms(), log.last_timestamp_ms)
         draft = Draft.of(self._members.encode(), kind=Kind.CONFIG)
         log.append([draft.stamp(log.next_index, term, log.end_offset, time_ms)])
