@@ -32,7 +32,7 @@ from quorumlog.server.broker.backups.object_reading import UNREADABLE, ObjectRea
 from quorumlog.server.broker.backups.reading import LogReading
 from quorumlog.server.broker.backups.staging import Staging
 from quorumlog.server.broker.response_memory import ResponseMemory
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.description import describe

@@ -31,7 +31,7 @@ from quorumlog.protocol.topic_config import kafka_edits_between
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 from quorumlog.server.broker.limits import Limits
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.server.partition.values import (
     At,

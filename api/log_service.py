@@ -77,7 +77,7 @@ from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.quotas.rates import Rates
 from quorumlog.server.broker.limits import MAX_POSITIONS, Limits
 from quorumlog.server.broker.response_memory import LATE_S
-from quorumlog.server.broker.roles.combined import ReadWriteBroker
+from quorumlog.server.broker.roles.writes import ReadWriteBroker
 from quorumlog.server.partition.keyed_records import KeyedPartition
 from quorumlog.server.partition.values import At, GroupedOutcome, KeyedAck
 from quorumlog.server.partition.values import Fetch as Fetched

@@ -29,7 +29,7 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.needs import decide
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.model import NodeInfo
 from quorumlog.server.metadata.permissions import check_rule_count

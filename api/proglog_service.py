@@ -42,7 +42,7 @@ from quorumlog.server.broker.response_memory import (
     CallHold,
     Hold,
 )
-from quorumlog.server.broker.roles.combined import ReadStatusBroker
+from quorumlog.server.broker.roles.reads import ReadStatusBroker
 from quorumlog.server.metadata.proposer import wait_for_metadata
 from quorumlog.server.partition.values import Fetch
 from quorumlog.types import DEFAULT_TOPIC, RecordData

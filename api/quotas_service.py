@@ -21,7 +21,7 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.quotas.storage import Storage
 from quorumlog.server.access.quotas.tenants import Tenants
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.model import NodeInfo

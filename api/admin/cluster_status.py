@@ -15,7 +15,7 @@ from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import REOPENING
 from quorumlog.replication.readiness import Backlog
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
 from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo, Topic

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from quorumlog.errors import NotLeader
 from quorumlog.protocol.leader_epochs import RELEASE, Admission
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.partition.leader import LedPartition
 
 R = TypeVar("R")

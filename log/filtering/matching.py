@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidBatch
-from quorumlog.log._pb.columns_pb2 import MergedBatch, TimesBatch
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
@@ -43,6 +42,7 @@ from quorumlog.log.key_index.versions import versions_of
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
+    from quorumlog.log._pb.columns_pb2 import TimesBatch
     from quorumlog.log._pb.record_pb2 import Record
 
 Bounds = tuple[int, int]
@@ -63,14 +63,14 @@ def given_times(batch: Batch) -> tuple[list[int], int]:
     """The event times that producers gave, and the number of records. Errors as ``matching``."""
     if batch.header.kind is not Kind.RECORDS:
         return [], 0
-    message = parse_body_as(TimesBatch, decompress(batch.body, batch.header.codec))
+    message = _parse_times(decompress(batch.body, batch.header.codec))
     return _given_times(message), len(message.records)
 
 
 def event_times(body: bytes, timestamps_ms: Sequence[int]) -> Sequence[int]:
     """The event time of each record of a plain ``body``, given the time of its append. Raises
     InvalidBatch."""
-    message = parse_body_as(TimesBatch, body)
+    message = _parse_times(body)
     if len(message.records) != len(timestamps_ms):
         raise InvalidBatch(
             f"the batch header says {len(timestamps_ms)} records, but the body has "
@@ -205,9 +205,17 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
     return join_batches(batches)
 
 
-def _given_times(message: TimesBatch) -> list[int]:
+def _parse_times(body: bytes | bytearray | memoryview) -> "TimesBatch":
+    from quorumlog.log._pb.columns_pb2 import TimesBatch  # most programs filter no batch
+
+    return parse_body_as(TimesBatch, body)
+
+
+def _given_times(message: "TimesBatch") -> list[int]:
     if len(message.records) < _MIN_MERGED:
         return [record.time for record in message.records[:] if record.HasField("time")]
+    from quorumlog.log._pb.columns_pb2 import MergedBatch
+
     # A MergedBatch joins the times of all records into one list, and creates no Python object for a
     # record. It is parsed from protobuf's own encoding, because a producer may have repeated the
     # field in a record, and then the length of the list would be wrong.

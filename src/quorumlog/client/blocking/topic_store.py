@@ -6,10 +6,10 @@ mark are generated from ``AsyncTopicEventStore`` (``client/events/topic_store.py
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorumlog._base import lazy
 from quorumlog.client.blocking.topic_log import TopicLog
-from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
@@ -19,16 +19,20 @@ from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS
 from quorumlog.types import Start
 
+if TYPE_CHECKING:
+    from quorumlog.client.consuming.consumed import RecordCodec
+
 
 class TopicEventStore(EventStore):
     """The ``EventStore`` that ``Client.event_store`` returns. It adds ``group_consumer`` and
     ``queue``, whose positions the cluster stores."""
 
-    def _codec(self) -> RecordCodec[Event]:
+    def _codec(self) -> "RecordCodec[Event]":
         """Return the codec that turns delivered records into events, after checking the store.
 
         For asyncio, the codec does this check later, because ``queue`` cannot wait there.
         """
+        from quorumlog.client.consuming.consumed import RecordCodec
         from quorumlog.eventstore.delivery import DeliveredEvent
 
         self._log._open_reader("latest")  # creates the topic

@@ -21,7 +21,6 @@ from quorumlog.errors import InvalidArgument, PermissionDenied, Unauthenticated
 from quorumlog.server.access.audit import AuditLog
 from quorumlog.server.access.call_rules import Need
 from quorumlog.server.access.callers import Caller, Credentials, NodeTokens
-from quorumlog.server.access.needs import HOW_TO_AUTHENTICATE, check_need, check_permission
 from quorumlog.server.metadata.events import Applied, Change, TopicChanged, TopicRemoved
 from quorumlog.server.metadata.state import MetadataState
 
@@ -134,6 +133,8 @@ class Gate:
             self.check_caught_up()
         self.authenticate(credentials, call)
         if self.is_on and (identity := self.permit_of(credentials).identity) is not _NODE:
+            from quorumlog.server.access.needs import check_permission  # only with permissions
+
             try:
                 check_permission(self.metadata, identity.principal, operation, resource)
             except PermissionDenied as error:
@@ -174,6 +175,8 @@ class Gate:
     def check_known(self, permit: Permit, call: str) -> None:
         """Raise Unauthenticated for a caller without credentials, if no rule is for those."""
         if permit.identity.principal == ANONYMOUS and not self._policy.admits_anonymous:
+            from quorumlog.server.access.needs import HOW_TO_AUTHENTICATE
+
             raise Unauthenticated(
                 f"{ANONYMOUS} may not call {call}, because permissions are on: "
                 f"{HOW_TO_AUTHENTICATE}",
@@ -189,6 +192,8 @@ class Gate:
                     raise InvalidArgument(
                         f"a request must name at most {MAX_DECISIONS} topics, tables and groups"
                     )
+                from quorumlog.server.access.needs import check_need
+
                 check_need(self.metadata, permit.identity.principal, need)
                 if len(need[2]) <= MAX_REMEMBERED_NAME:
                     self._make_room()

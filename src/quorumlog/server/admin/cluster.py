@@ -47,7 +47,7 @@ from quorumlog.server.admin.damage_checks import (
 )
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.broker.roles.admin import AdminBroker
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.bucket_access import BucketAccess
 from quorumlog.server.metadata.commands import BARRIER

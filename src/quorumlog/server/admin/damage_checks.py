@@ -7,7 +7,7 @@ whole log.
 from collections.abc import Sequence
 
 from quorumlog.protocol.workers import is_part_of
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata.placement import Reassignment
 from quorumlog.server.status.damage import check_keeps_copy
 from quorumlog.types import METADATA_GROUP, NodeId

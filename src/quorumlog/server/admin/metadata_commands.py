@@ -23,7 +23,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import within_capacity
 from quorumlog.server.metadata.commands import BARRIER, check_command, raise_for

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machine_of, machines_of
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.model import Liveness, MembershipStatus, NodeInfo, Topic
 from quorumlog.server.metadata.state import names_of

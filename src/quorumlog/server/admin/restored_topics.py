@@ -12,7 +12,7 @@ from quorumlog.errors import InvalidArgument, NotFound, TopicExists
 from quorumlog.protocol.names import STAGED, check_topic_name
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.topics import Settings, creation, wait_for_workers
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.deleted import check_not_reserved, is_staged

@@ -42,7 +42,7 @@ from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE,
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.broker.leader_relay import LeaderRelay
-from quorumlog.server.broker.roles.combined import ReadStatusBroker
+from quorumlog.server.broker.roles.reads import ReadStatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.model import Topic

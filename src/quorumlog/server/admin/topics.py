@@ -35,8 +35,7 @@ from quorumlog.protocol.workers import machines_of
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.topic_guard import TopicGuard
 from quorumlog.server.broker.roles.admin import AdminBroker
-from quorumlog.server.broker.roles.metadata import MetadataBroker
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker, StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.deleted import (

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.broker.roles.admin import AdminBroker
-from quorumlog.server.broker.roles.combined import ReadStatusBroker, ReadWriteBroker
+from quorumlog.server.broker.roles.reads import ReadStatusBroker
+from quorumlog.server.broker.roles.writes import ReadWriteBroker
 from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.control.controller import Controller
 

@@ -38,8 +38,8 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.broker.response_memory import (
     Hold,
 )
-from quorumlog.server.broker.roles.combined import ReadWriteBroker
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
+from quorumlog.server.broker.roles.writes import ReadWriteBroker
 from quorumlog.server.broker.translation import NO_METHODS, translated
 from quorumlog.server.partition.values import (
     At,

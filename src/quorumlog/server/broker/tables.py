@@ -32,7 +32,6 @@ from quorumlog._base.ports import Clock, ClockReading
 from quorumlog._base.quoting import command_line
 from quorumlog._base.runtime.budgets import Account
 from quorumlog._base.runtime.tasks import TaskGroup, shielded
-from quorumlog._shared.tables._pb import stored_pb2 as stored
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -584,6 +583,8 @@ class NodeTables:
 
     def _append_parts(self, request: pb.DeliverRequest) -> "asyncio.Future[Any] | None":
         """Append the records that their topic does not have yet. None: all are committed."""
+        from quorumlog._shared.tables._pb import stored_pb2 as stored  # only with tables
+
         first = request.parts[0]
         led = self._lead(first.topic, first.partition, TopicId(first.topic_id))
         name = delivery_checkpoint(request.source)

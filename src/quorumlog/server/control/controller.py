@@ -61,7 +61,6 @@ from quorumlog.server.control.members.claim_check import ClaimCheck, is_address
 from quorumlog.server.control.members.registration import RegistrationReconciler
 from quorumlog.server.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.server.control.rates import RateMeter
-from quorumlog.server.control.read_caches import ReadCacheReconciler
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.metadata.events import Applied, Change
@@ -679,6 +678,11 @@ class Controller:
         first = _FirstLevel(self, self._proposer, first_level, first_settings, then=registration)
         self._start_tasks(registration=first)
 
+    def _read_caches(self) -> Reconciler:
+        from quorumlog.server.control.read_caches import ReadCacheReconciler
+
+        return ReadCacheReconciler(self._host)
+
     def _periodic_reconcilers(self) -> list[Callable[[], Reconciler]]:
         """Functions that return the reconcilers that need no trigger. Each gets a loop that calls
         it every second."""
@@ -690,7 +694,7 @@ class Controller:
             lambda: self._rates,
             lambda: self.reachability,
             lambda: self._metadata_voters,
-            partial(ReadCacheReconciler, self._host),
+            self._read_caches,
             partial(_UnknownMetadata, self._host, self._on_failure),
         ]
         if self.has_bucket:

@@ -32,8 +32,8 @@ from quorumlog.server.access.gate import Gate
 from quorumlog.server.access.quotas.tenants import Tenants
 from quorumlog.server.broker.broker import Broker
 from quorumlog.server.broker.limits import Limits
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.broker.roles.reads import ReadBroker
-from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.kafka.appending import Appender

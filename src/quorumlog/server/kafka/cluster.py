@@ -23,7 +23,7 @@ from quorumlog._base.ports import MemberState
 from quorumlog._shared.net.addresses import parse_address
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.server.admin.metadata_commands import apply_command
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.kafka.departures import Departures
 from quorumlog.server.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.server.kafka.recreated import RecreatedTopics

@@ -20,7 +20,7 @@ from quorumlog._base.ports import MemberState
 from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import Unavailable
 from quorumlog.protocol.workers import machines_of
-from quorumlog.server.broker.roles.status import StatusBroker
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata.events import Change, PartitionAdded, PartitionRemoved
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.status.gossip_view import RUNNING, GossipView

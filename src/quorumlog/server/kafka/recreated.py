@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import Unavailable
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata.events import Change, PartitionAdded, PartitionRemoved
 
 WITHOUT_EPOCHS_S: Final = 900.0

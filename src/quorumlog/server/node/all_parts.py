@@ -32,6 +32,7 @@ import quorumlog.api.writing.produce_stream
 import quorumlog.client.consuming.offset_lists
 import quorumlog.client.routing.kept_streams
 import quorumlog.eventstore.translation
+import quorumlog.log._pb.columns_pb2
 import quorumlog.log.cleaning.compaction
 import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
@@ -70,6 +71,7 @@ import quorumlog.server.control.placement.move_room
 import quorumlog.server.control.placement.replacement
 import quorumlog.server.control.purge
 import quorumlog.server.control.quarantine
+import quorumlog.server.control.read_caches
 import quorumlog.server.groups.assignor
 import quorumlog.server.groups.position_check
 import quorumlog.server.groups.queue_server

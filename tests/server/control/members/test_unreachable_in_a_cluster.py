@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.types import NodeId
 from sim.node import SimNode

@@ -8,13 +8,13 @@ from quorumlog.errors import InvalidArgument, OffsetOutOfRange, OutcomeUnknown, 
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.broker.roles.replicas import (
     COMMIT_TIMEOUT_S,
     ReplicaBroker,
     held_back,
     is_a_table,
 )
-from quorumlog.server.broker.roles.status import StatusBroker
 from quorumlog.server.cleaning.retention import log_deletion
 from quorumlog.server.metadata.state import names_of
 from quorumlog.types import NodeId, RaftGroupId

@@ -13,6 +13,7 @@ from quorumlog.log.key_index.queries import QueryRead
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.broker.response_memory import Hold, ResponseMemory
+from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.broker.roles.replicas import ReplicaBroker
 from quorumlog.server.broker.translation import ALL_METHODS
 from quorumlog.server.control.controller import Controller
@@ -190,3 +191,7 @@ class ReadBroker(ReplicaBroker):
         record. Raises NotLeader."""
         machine = self.led(topic, partition).machine
         return max(machine.compaction.compacted_to, machine.transactions.purge.purge_to)
+
+
+class ReadStatusBroker(ReadBroker, StatusBroker):
+    """For a reader that also needs the state of the nodes."""

@@ -5,7 +5,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.control.controller import Controller
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.partition.leader import LedPartition

@@ -25,6 +25,7 @@ from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.access.quotas.storage import Storage
+from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.broker.roles.replicas import (
     COMMIT_TIMEOUT_S,
     ReplicaBroker,
@@ -372,3 +373,7 @@ class WriteBroker(ReplicaBroker):
 
     def _check_fence(self, group: RaftGroupId) -> None:
         self._metadata.check_loss_guard(self._metadata.topic_of(group).name, LOST_FENCE)
+
+
+class ReadWriteBroker(ReadBroker, WriteBroker):
+    """For a service that both appends and fetches."""

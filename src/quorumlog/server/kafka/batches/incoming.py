@@ -39,7 +39,7 @@ from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
 from quorumlog.log.format.loops import from_kafka
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.server.broker.limits import Limits
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.kafka.settings.producing import NO_RULES, BatchRules, rules_of
 from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState

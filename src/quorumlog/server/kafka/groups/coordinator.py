@@ -49,7 +49,7 @@ from quorumlog.protocol.names import (
     topic_of_table,
 )
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.groups.stores.shared import SharedGroup
 from quorumlog.server.kafka.errors import Refusal

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups.limits import MAX_PATTERN_BYTES
 from quorumlog.server.kafka.wire.codes import Code

@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from quorumlog.log.format.kafka.layout import ALL_TIMES
-from quorumlog.server.broker.roles.metadata import MetadataBroker
+from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.kafka.settings import definitions as names
 from quorumlog.server.kafka.settings.definitions import FOR_PRODUCERS, MAX_INT, MAX_LONG, is_valid
 
