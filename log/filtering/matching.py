@@ -39,7 +39,7 @@ from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.format.messages import parse_body_as
 from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
-from quorumlog.types import Offset
+from quorumlog.types import Buffer, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log._pb.columns_pb2 import TimesBatch
@@ -205,7 +205,7 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
     return join_batches(batches)
 
 
-def _parse_times(body: bytes | bytearray | memoryview) -> "TimesBatch":
+def _parse_times(body: Buffer) -> "TimesBatch":
     from quorumlog.log._pb.columns_pb2 import TimesBatch  # most programs filter no batch
 
     return parse_body_as(TimesBatch, body)
