@@ -8,6 +8,7 @@ import pytest
 
 from quorumlog.errors import Unavailable
 from quorumlog.log.cleaning.key_map import KeyMap
+from quorumlog.server.tiering import erasure
 from quorumlog.server.tiering.erasure_checkpoint import Checkpoint, Origin
 from server.tiering.test_erasure import LATE_UPLOAD_S, ROUND_S, SCAVENGE, Store
 from server.tiering.test_reads import KEYS
@@ -132,6 +133,37 @@ async def test_the_checkpoint_of_an_earlier_round_does_not_hide_a_later_deletion
         await store.until(lambda: store.catalog().erasure.next_offset > offset)
         await asyncio.sleep(ROUND_S)
         assert store.with_events_of("kept") == []
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_checkpoint_of_a_lost_catalog_is_not_taken_for_that_of_a_later_one(monkeypatch):
+    monkeypatch.setattr(erasure, "_CHECKPOINT_PAUSE_FACTOR", 0)
+    async with SlowStore() as store:
+        offset = await store.with_deleted_stream()
+        objects, name, put = store.bucket.objects, store.checkpoint_name, store.bucket.put
+        await store.until(lambda: store.catalog().generation.number == 2)
+        surviving = store.catalog()
+        await store.until(lambda: name in objects)
+        await store.until(
+            lambda: Checkpoint.decode(objects[name], name, None).origin.catalog_generation == 3
+        )
+
+        async def put_others(other, data):
+            if other == name:
+                raise Unavailable("the request is denied")
+            if store.catalog().generation.number == 2:
+                await asyncio.sleep(1)  # so that the next generation has only one new object
+            await put(other, data)
+
+        store.bucket.put = put_others
+        await store.lead("t", "b")
+        for node in "abc":  # as after `cluster accept-loss` for the last command
+            store.replica(node).state_machine.catalog = surviving
+        await store.until(lambda: store.catalog().generation.number == 3)
+        await store.lead("t", "c")
+        await store.until(lambda: store.catalog().erasure.complete_to > offset)
+        await store.check_is_erased("c")
 
 
 @pytest.mark.slow

@@ -587,8 +587,10 @@ class _Leader:
             return
         except StorageError as error:
             self._storage.failed(error)
-            return
-        if not saved.origin.is_valid_in(self._origin()):
+            saved = None
+        if saved is None or not saved.origin.is_valid_in(self._origin()):
+            # If its catalog is lost, it would seem valid once another one has that generation.
+            await self._storage.delete([name])
             return
         restore = partial(
             present.deletions.restore, saved.deleted_keys, saved.next_offset, saved.next_index
