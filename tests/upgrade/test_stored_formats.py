@@ -55,6 +55,9 @@ work as before."""
 NEEDS_LEVEL_0_8: set[str] = set()
 """All else that release 0.7 does not know. That level does not exist yet."""
 
+DERIVED_OBJECTS = {r'magic b"QLU\x01"'}
+"""Release 0.7 never opens the checkpoint of an erasure, and needs none (test_mixed_buckets.py)."""
+
 IGNORED_BY_RELEASE_0_6 = {"key finished/", "key letter-topic/", "key letters/", "key redriven/"}
 
 DERIVED_FILES = {r'magic b"QLR\x01"', r'magic b"QLX\x01"'}
@@ -156,7 +159,8 @@ def test_a_feature_level_guards_every_new_format():
     assert set(of_0_7 - of_0_6) == DERIVED_FILES
     new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_7)
     new_names = set(stored_formats.names()) - names_of(RELEASE_0_7)
-    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_7) == NEEDS_LEVEL_0_8
+    unknown = (new_versions - DERIVED_OBJECTS) | (new_names - IGNORED_BY_RELEASE_0_7)
+    assert unknown == NEEDS_LEVEL_0_8
 
 
 @pytest.mark.parametrize("reason", ["rot", "x" * 2000], ids=["short", "longest"])

@@ -9,7 +9,7 @@ ignore it. That only repeats work.
 ======  ====  =========  ========================================================================
 offset  size  field      meaning (little-endian)
 ======  ====  =========  ========================================================================
-0       4     magic      ``QLE``, 1
+0       4     magic      ``QLU``, 1
 4       4     head size
 8       n     object     as in ``partition/bucket/objects.py``, for its checksums and encryption
 ======  ====  =========  ========================================================================
@@ -44,7 +44,7 @@ from quorumlog.types import Index, Offset
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
-_MAGIC: Final = b"QLE\x01"
+_MAGIC: Final = b"QLU\x01"
 _PREFIX: Final = struct.Struct("<4sI")
 _NUMBERS: Final = struct.Struct("<6Q?2Q")
 _NO_BATCHES: Final = Extent.unstored(Offset(0), Offset(0), Index(0), last_timestamp_ms=0)
