@@ -1,6 +1,6 @@
 """Forces a Raft group that has lost its majority to continue with one replica as its only voter.
 
-This is the step on disk of a recovery, like etcd's ``--force-new-cluster``. The replica is closed,
+This is the step on disk of a recovery, as when etcd forces a new cluster. The replica is closed,
 and every call blocks. The old members may return with batches that this replica never had, so its
 log jumps to a new *generation*: terms and indexes far above theirs (:mod:`.generations`)::
 

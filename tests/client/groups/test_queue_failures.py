@@ -56,7 +56,7 @@ async def test_a_stuck_producer_without_new_records_delays_no_job(cluster, clien
 
     await fill(client, "in", 1, 10)
     producer, never = client.producer("in"), cluster.loop.create_future()
-    monkeypatch.setattr(producer, "_send_now", lambda: [never])
+    monkeypatch.setattr(producer._engine, "send_now", lambda: [never])
     async with client.queue("in", "q") as queue:
         start_s = cluster.loop.time()
         await queue.work(handle)
