@@ -45,9 +45,13 @@ def summary(page: str) -> str:
         (title, _peer_figures(bests.get(name, {}))) for name, title in PEER_ROWS.items()
     )
     light, spread = "2,000/s, 1 partition", "2,000/s, 100 partitions"
+    loads = (light, spread, "10,000/s, 1 partition", "10,000/s, 100 partitions")
     figures = [
         one_record,
-        (f"To the consumer, p50 at {spread}", _steady(steady, spread, "to delivery, p50; p99")),
+        *(
+            (f"To the consumer, p50 at {load}", _steady(steady, load, "to delivery, p50; p99"))
+            for load in loads
+        ),
         *others,
         (f"Memory of all nodes at {light}", _steady(steady, light, "memory of nodes")),
         ("The same with 100 partitions", _steady(steady, spread, "memory of nodes")),
@@ -73,8 +77,13 @@ def _other_leads(bests: dict[str, dict[str, str]]) -> str:
                 leads.setdefault(system, []).append(ADVANTAGES[name])
     if not leads:
         return ""
-    sentences = [f"{system} {' and '.join(dict.fromkeys(each))}." for system, each in leads.items()]
+    sentences = [f"{system} {_listed(each)}." for system, each in leads.items()]
     return f"Other systems also win some tests that this table omits. {' '.join(sentences)}\n"
+
+
+def _listed(phrases: list[str]) -> str:
+    *first, last = dict.fromkeys(phrases)
+    return f"{', '.join(first)} and {last}" if first else last
 
 
 def _event_store(busy: str) -> str:
