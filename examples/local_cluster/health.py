@@ -30,7 +30,7 @@ def serves(address: str, tls: Tls | None = None) -> bool:
 
 def _new_channel(address: str, tls: Tls | None) -> grpc.Channel:
     if tls is None:
-        return grpc.insecure_channel(address, _OPTIONS)  # noqa: TID251
+        return grpc.insecure_channel(address, _OPTIONS)  # noqa: TID251 - ours are private
     files = [Path(path).read_bytes() if path else None for path in (tls.ca, tls.key, tls.cert)]
     credentials = grpc.ssl_channel_credentials(*files)
-    return grpc.secure_channel(address, credentials, _OPTIONS)  # noqa: TID251
+    return grpc.secure_channel(address, credentials, _OPTIONS)  # noqa: TID251 - ours are private

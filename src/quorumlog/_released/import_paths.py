@@ -127,7 +127,7 @@ class MovedModules:
         if name not in STUBS and _present_name(name) == name:
             return None
         # Deriving from importlib.abc.Loader would import a dozen further modules.
-        return ModuleSpec(name, self)  # type: ignore[arg-type]
+        return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
 
     def get_code(self, name: str) -> CodeType | None:
         """For ``python -m``, with which a running node of an earlier release starts its workers."""

@@ -26,7 +26,7 @@ key                                 value
 ``unused``                          the table's time since which the group has not been used
 ``moved-in``                        how far the move from the shared table has come
 ``id``                              only in the shared table: :class:`SharedId`
-*consumer groups of Kafka's protocol* (:mod:`quorumlog.server.kafka.groups`)
+*Kafka consumer groups* (:mod:`quorumlog.server.kafka.groups`)
 ``member/kafka/`` member id         :class:`Member`, for operators. It ends with the group's lease
                                     In a group that the node assigns: :class:`KafkaSeat`
 ``kafka/members``                   their subscriptions and assignments. It ends with that lease.

@@ -55,7 +55,7 @@ class Inbox(Protocol):
 
 
 class AddedChunk(NamedTuple):
-    """``positions`` are those of its records in the call."""
+    """``positions`` says where each of its records is in the call."""
 
     positions: Sequence[int]
     future: DeliveryFuture[RunMetadata]

@@ -87,7 +87,7 @@ from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.metadata.events import Applied, Change
 from quorumlog.server.metadata.levels import LEVEL_0_2, NEWEST, parse_level
 from quorumlog.server.metadata.model import FIRST_KEEP_DELETED_S, LOCAL_ADDRESS
-from quorumlog.server.node import all_parts  # noqa: F401
+from quorumlog.server.node import all_parts  # noqa: F401 - loads what is otherwise imported late
 from quorumlog.server.node.config import NodeConfig
 from quorumlog.server.node.core import (
     Executors,
