@@ -159,7 +159,8 @@ class Corruption:
             return
         if is_loss:
             self._begin_loss(node)
-        # Without the header of the segment, not even the checkers can decrypt its batches.
+        node.holes.remember_header(segment)
+        # Without the header of the segment, the node can read none of its batches.
         hidden = segment.batches.values() if harm.place.start < DATA_START else touched
         node.holes.remember(directory, segment.decrypted(hidden, node.world.settings.log.keys))
         self._checker.history(group).destroyed.update(by_index(touched))

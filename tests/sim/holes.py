@@ -6,7 +6,7 @@ it a byte that its disk does not have.
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 
 from quorumlog.errors import Corrupt, ProtocolError
@@ -137,6 +137,11 @@ class Holes:
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
         self.destroyed: dict[str, dict[int, Batch]] = {}
+        self._headers: dict[str, SegmentHeader | None] = {}
+
+    def remember_header(self, segment: StoredSegment) -> None:
+        """The batches that a node appends after the header is damaged still need its key."""
+        self._headers[segment.path] = segment.header
 
     def remember(self, directory: str, batches: Iterable[Batch]) -> None:
         self.destroyed.setdefault(directory, {}).update(by_index(batches))
@@ -171,5 +176,6 @@ class Holes:
     def _stored(self, log: Log) -> dict[int, Batch]:
         found = dict(self.destroyed[log.directory])
         for segment in stored_segments(self._disk, log.directory):
-            found |= by_index(segment.decrypted(segment.batches.values(), log.keys))
+            known = replace(segment, header=segment.header or self._headers.get(segment.path))
+            found |= by_index(known.decrypted(segment.batches.values(), log.keys))
         return found
