@@ -1,6 +1,6 @@
 # For `promtool test rules`. Each alert has series with which it fires, and similar ones with which
 # it does not.
-rule_files: [../../../monitoring/alerts.yml]
+rule_files: [../../../../monitoring/alerts.yml]
 tests:
   - interval: 1m
     input_series:
