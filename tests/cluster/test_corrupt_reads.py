@@ -7,7 +7,7 @@ only the reader can have caused a repair.
 import asyncio
 import json
 import re
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from itertools import islice
 from urllib.parse import urlencode
@@ -228,15 +228,21 @@ def fill(client, topic):
             producer.flush()
 
 
-@pytest.fixture(scope="module")
-def cluster():
+@contextmanager
+def cluster_with(*topics):
     settings = {"scrub_bytes_s": 0, "leader_return_ms": 3_600_000}
     with Cluster(kafka="auto", http="auto", **settings) as cluster:
         with cluster.client() as client:
-            for topic in (*READERS, "backup", "lost", "lost-events"):
+            for topic in topics:
                 fill(client, topic)
         for node in cluster.nodes:
             node.restart()
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with cluster_with(*READERS, "backup") as cluster:
         yield cluster
 
 
@@ -280,19 +286,16 @@ def test_a_backup_has_all_records_and_the_leader_repairs_its_file(cluster, clien
     assert found == [text_of("backup", number) for number in range(COUNT)]
 
 
-@pytest.fixture
-def lost(cluster):
-    """No node has an intact copy of one batch. The bits return afterwards, for the backup."""
+@pytest.fixture(scope="module")
+def lost():
+    """A cluster in which no node has an intact copy of one batch. The bits are flipped only once,
+    because a node that knows of its hole would copy the batch while a peer still has it."""
     topics = ("lost", "lost-events")
-    places = [(node, topic) for node in cluster.nodes for topic in topics]
-    for node, topic in places:
-        flip_bit(node, topic)
-    yield
-    for node, topic in places:
-        flipped = text_of(topic, BAD + 1)
-        with segment_with(node, flipped).open("r+b") as file:
-            file.seek(file.read().index(flipped.encode()) + len(flipped) - 2)
-            file.write(b"0")
+    with cluster_with(*topics) as cluster:
+        for node in cluster.nodes:
+            for topic in topics:
+                flip_bit(node, topic)
+        yield cluster
 
 
 @pytest.mark.parametrize(
@@ -300,29 +303,29 @@ def lost(cluster):
     [consumer, filtered_consumer, group, single_fetches, event_history, plain_read, http_pages],
     ids=lambda read: read.__name__,
 )
-def test_a_reader_gets_the_records_before_a_lost_batch_and_then_its_offsets(
-    cluster, client, lost, read
-):
+def test_a_reader_gets_the_records_before_a_lost_batch_and_then_its_offsets(lost, read):
     topic = "lost-events" if read is event_history else "lost"
     found = []
-    with pytest.raises((Corrupt, grpc.RpcError, HttpError), match=rf"offsets {BAD}\b"):
-        found.extend(read(cluster, client, topic))
+    errors = Corrupt, grpc.RpcError, HttpError
+    with lost.client() as client, pytest.raises(errors, match=rf"offsets {BAD}\b"):
+        found.extend(read(lost, client, topic))
     assert texts_in(found) == [text_of(topic, number) for number in range(BAD)]
 
 
-def test_an_event_load_and_a_backup_name_the_offsets_of_a_lost_batch(
-    cluster, client, lost, tmp_path
-):
+def test_an_event_load_and_a_backup_name_the_offsets_of_a_lost_batch(lost, tmp_path):
     offsets = f"offsets {BAD} to {BAD + BATCH - 1}"
-    with pytest.raises(Corrupt, match=offsets):
+    with lost.client() as client, pytest.raises(Corrupt, match=offsets):
         client.event_store("lost-events").load("stream")
-    result = run(cluster.servers, "cluster", "backup", str(tmp_path))
+    result = run(lost.servers, "cluster", "backup", str(tmp_path))
     assert result.returncode != 0
     assert offsets in result.stderr
 
 
-def test_a_consumer_can_start_after_a_lost_batch(client, lost):
-    with client.consumer("lost", start=BAD + BATCH, follow=False) as records:
+def test_a_consumer_can_start_after_a_lost_batch(lost):
+    with (
+        lost.client() as client,
+        client.consumer("lost", start=BAD + BATCH, follow=False) as records,
+    ):
         assert [record.offset for record in records] == list(range(BAD + BATCH, COUNT))
 
 
@@ -330,9 +333,9 @@ def test_a_consumer_can_start_after_a_lost_batch(client, lost):
     ("version", "code"), [(4, Code.NOT_LEADER_OR_FOLLOWER), (12, Code.KAFKA_STORAGE_ERROR)]
 )
 async def test_a_kafka_fetch_ends_before_a_lost_batch_and_then_has_a_retriable_error(
-    cluster, lost, version, code
+    lost, version, code
 ):
-    async with connected(cluster.leader_of("lost").kafka_address) as wire:
+    async with connected(lost.leader_of("lost").kafka_address) as wire:
         (before,) = await wire.fetch("lost", 0, version=version)
         (at,) = await wire.fetch("lost", BAD, version=version)
     assert [offset for offset, _ in records_in(before)] == list(range(BAD))
