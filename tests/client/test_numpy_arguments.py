@@ -31,12 +31,13 @@ from quorumlog import (
     QuorumlogError,
 )
 from quorumlog.discovery import Gossip, GossipConfig
-from quorumlog.eventstore import EventTypes, NewEvent
+from quorumlog.eventstore import EventTypes, NewEvent, Query
 from quorumlog.outbox import AsyncRelay, Outbox, Relay
 from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionRunner, ReadModel
 from quorumlog.testing import Cluster, MemoryNode, memory_client
 from support.event_classes import data, model
 from support.numpy_calls import NUMPY, PANDAS, Flavour, Sweep, numeric_parameters
+from support.waiting import wait_for
 
 PAST = datetime(2020, 1, 1, tzinfo=UTC)
 FUTURE = datetime(2200, 1, 1, tzinfo=UTC)
@@ -122,6 +123,9 @@ def _keys(client: Any, name: str) -> None:
     move = CheckpointMove("c", 0, 5)
     client.append_keyed(name, [(b"k", b"c")], checkpoint=move, fencing_token=7)
     client.truncate_key(name, b"k", 1, fencing_token=7)
+    name += "-scavenged"
+    client.create_topic(name, config={"key_index": True, "cleanup": "scavenge"})
+    client.scavenge_topic(name, timeout_s=LONG_S)
 
 
 def _groups(client: Any, name: str) -> None:
@@ -165,6 +169,11 @@ def _groups(client: Any, name: str) -> None:
             queue.work(lambda _: stop.set(), stop=stop)
     group = client.group(name + "-q")
     assert len(list(group.dead_letters(name))) == group.redrive(name, 1) == 1
+    for take in (group.redrive, group.discard_dead_letters):
+        assert group.skip(name, 0, 0)
+        wait_for("the dead letter", lambda: list(group.dead_letters(name)))
+        assert take(name, partition=0, offset=0) == 1
+    assert group.discard_dead_letters(name, 1) == 0
     for to in (1, PAST):
         client.group(name + "-g").reset(name, to, partitions=[0])
 
@@ -231,6 +240,7 @@ def _events(store: Any) -> None:
     for read in (lambda start: store.read("a", start), store.read_all):
         assert [len(list(read(start))) for start in (PAST, 1, FUTURE)] == [3, 2, 0]
     assert len(list(store.read("a", since=PAST, before=FUTURE))) == 3
+    assert len(list(store.read("a", limit=2))) == 2
     assert len(list(store.read_all(since=0, before=FUTURE))) == 3
     counts = store.aggregates(int, lambda count, _: count + 1, version=2)
     assert [counts.load("a", as_of=each).state for each in (None, 1, FUTURE)] == [3, 2, 3]
@@ -248,6 +258,16 @@ def _events(store: Any) -> None:
                 subscription.next_batch(SHORT_S)
     store.truncate("a", 1)
     store.delete("a", expected=2)
+
+
+def _decisions(store: Any) -> None:
+    query = Query(["e"], ["t"])
+    first = store.append("d", NewEvent(type="e", tags=["t"])).position
+    second = store.append("d", NewEvent(type="e", tags=["t"]), unless=query, after=first).position
+    store.append_batch([("d", NewEvent(type="e", tags=["t"]))], unless=query, after=second)
+    counts = []
+    store.decide(query.fold(int, lambda count, _: count + 1), counts.append, max_attempts=1)
+    assert counts == [3]
 
 
 def _log(log: Any) -> None:
@@ -282,6 +302,7 @@ def _clients(sweep: Sweep, directory: Path) -> None:
                     tour(client, name)
                 _tables(client, name + "-2")
                 _events(client.event_store(name + "-events", fencing_token=1))
+                _decisions(client.event_store(name + "-decisions"))
                 _subjects(
                     client.event_store(name + "-people", subject_keys=directory / f"{name}.keys")
                 )
@@ -346,6 +367,7 @@ def _embedded(sweep: Sweep, directory: Path) -> None:
     for open_store in (quorumlog.open_event_store, quorumlog.open_event_store_async):
         with sweep(open_store)(None, segment_bytes=1 << 20) as store:
             _events(store)
+            _decisions(store)
             store.append("old", sweep(NewEvent)(type="e", timestamp=PAST))
             assert store.load("old").events[0].event_time == PAST
             _projections(sweep, store, directory / f"{open_store.__name__}.db")
@@ -474,7 +496,7 @@ NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport Rep
 OpenTransactionInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
 MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
-ConnectedClient QuotaInfo RatesInfo"""
+ConnectedClient QuotaInfo RatesInfo LoadedQuery StuckRecord"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = "EncodedRecords.add Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
 """Methods that quorumlog calls, and those of protocols."""
