@@ -71,6 +71,7 @@ def test_an_old_replica_repairs_a_sealed_segment_from_new_peers(cluster):
     flip([old], values[4])
     start(old=[old])
     wait_for("the repair", lambda: "damaged_segment_mended" in old.output.read_text(), 120)
+    wait_for("the new file, which the reopened log puts in place", segment.exists)
     assert values[4] in segment.read_bytes()
     assert old.terminate() == 0
     succeed([], "log", "verify", str(segment.parent))
