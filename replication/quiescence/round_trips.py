@@ -22,6 +22,10 @@ _DECAY: Final = 0.98
 
 A process that gets the processor in bursts is late about once a second, and not in between."""
 
+_MAX_ROUND_TRIP_S: Final = 120.0
+"""A longer one means that a machine was suspended, and not that it is busy. It is ignored, because
+it would delay every failover for hundreds of heartbeats."""
+
 _MAX_UNANSWERED: Final = 256
 """Heartbeats to one node that are remembered until the answer arrives."""
 
@@ -81,8 +85,10 @@ class RoundTrips:
         while peer.sent and peer.sent[0][0] < echoed:
             peer.sent.popleft()
         if peer.sent and peer.sent[0][0] == echoed:
-            peer.round_trip_s = max(peer.round_trip_s, now - peer.sent[0][1] - held_s)
-            self._update_slack()
+            took_s = now - peer.sent[0][1] - held_s
+            if took_s <= _MAX_ROUND_TRIP_S:
+                peer.round_trip_s = max(peer.round_trip_s, took_s)
+                self._update_slack()
 
     def decay(self) -> None:
         """One heartbeat interval has passed."""

@@ -70,6 +70,13 @@ def test_the_slack_has_a_limit() -> None:
     assert node.timeout_slack_s == MOST_S
 
 
+def test_a_heartbeat_that_has_waited_for_a_suspended_machine_adds_no_slack() -> None:
+    node = round_trips()
+    answered(node, B, 0, 0.5)
+    answered(node, B, 1, 3600.0)
+    assert node.timeout_slack_s == pytest.approx(0.45)
+
+
 def test_a_heartbeat_names_the_last_one_received_and_its_age() -> None:
     node = round_trips()
     assert node.heartbeat_sent(B, 0, 1.0) is None
