@@ -37,7 +37,7 @@ from quorumlog.client.groups import joining
 from quorumlog.eventstore import event_ids
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.replication import trimmer
-from quorumlog.server.node import node
+from quorumlog.server.node import node, scrub_calls, scrubbing
 from quorumlog.server.partition.bucket.storage import TieringConfig
 from sim.clock import SimClock
 from sim.disk import SimDisk
@@ -197,6 +197,8 @@ class SimulatedWorld:
                 (event_ids, "_random", chance),
                 (time, "time_ns", lambda: self.now_ms() * 1_000_000),
                 (trimmer, "Event", _StopWithoutWaits),
+                (scrubbing, "Event", _StopWithoutWaits),
+                (scrub_calls, "Event", _StopWithoutWaits),
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
                 (lost_nodes, "asyncio", SimpleNamespace(run=run)),
@@ -270,8 +272,8 @@ def _with_small_parts(*arguments: Any, **named: Any) -> TieringConfig:
 
 
 class _StopWithoutWaits(threading.Event):
-    """Compaction keeps its rate by waiting for this signal. Here it runs within one moment of
-    virtual time, so a wait would pay off nothing, and each would be longer than the last."""
+    """Compaction and scrubbing keep their rates by waiting for this signal. Here they run within
+    one moment of virtual time, so no wait would pay off, and each would be longer than the last."""
 
     def wait(self, timeout: float | None = None) -> bool:
         return self.is_set()
