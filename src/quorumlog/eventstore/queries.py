@@ -6,6 +6,7 @@ A query names classes and texts. The store translates it into the items of its l
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from types import UnionType
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorumlog._base.runtime.checks import number, wrong_type
@@ -97,7 +98,8 @@ class Query:
         """
         if not isinstance(cls, type):
             origin = getattr(cls, "__origin__", None)  # as of `set[str]`
-            if not isinstance(origin, type):
+            # From Python 3.14 on, the origin of `int | None` is a class too.
+            if not isinstance(origin, type) or origin is UnionType:
                 raise wrong_type("cls", "the class of the state", cls)
             cls = origin
         if not callable(fold):
