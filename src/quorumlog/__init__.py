@@ -228,7 +228,7 @@ if TYPE_CHECKING:
     from quorumlog.server.node.node import Node
     from quorumlog.types import KeyState
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 sys.meta_path.append(MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.

@@ -114,8 +114,8 @@ def test_each_test_is_in_one_share_and_the_shares_are_even(count):
     ("test", "shares"),
     [
         ("tests/server/kafka/test_a.py::test_b", 1),
-        ("tests/upgrade/test_a.py::test_b[0.7]", 4),
-        ("tests/upgrade/test_a.py::test_b[0.6]", 1),
+        ("tests/upgrade/test_a.py::test_b[0.8]", 4),
+        ("tests/upgrade/test_a.py::test_b[0.7]", 1),
     ],
 )
 def test_upgrades_from_the_last_release_are_tested_in_every_share(test, shares):

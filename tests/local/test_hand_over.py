@@ -24,6 +24,7 @@ from upgrade.release import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
     environment_of,
 )
 
@@ -266,6 +267,7 @@ def test_programs_of_release_0_3_and_of_this_one_share_one_node(path, first):
         ("0.5.0", RELEASE_0_5),
         ("0.6.0", RELEASE_0_6),
         ("0.7.0", RELEASE_0_7),
+        ("0.8.0", RELEASE_0_8),
     ],
 )
 def test_a_node_of_an_earlier_release_hands_over_to_this_one(path, release, commit):

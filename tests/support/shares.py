@@ -18,7 +18,7 @@ import pytest
 
 from support import changes, risks
 
-IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]7")
+IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]8")
 """Upgrades from the last release do not take turns."""
 _TASK_FACTORIES: Final = re.compile(r"tests/.*/test_task_factories\.py")
 """Neither do these, because Python 3.11 skips those with eager tasks."""

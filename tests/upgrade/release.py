@@ -17,6 +17,7 @@ RELEASE_0_4: Final = "8c5be8b2"
 RELEASE_0_5: Final = "b1263493"
 RELEASE_0_6: Final = "824d1d23"
 RELEASE_0_7: Final = "67d5dfed"
+RELEASE_0_8: Final = "cda8b605"
 RELEASES: Final = {
     (0, 1): RELEASE_0_1,
     (0, 2): RELEASE_0_2,
@@ -25,6 +26,7 @@ RELEASES: Final = {
     (0, 5): RELEASE_0_5,
     (0, 6): RELEASE_0_6,
     (0, 7): RELEASE_0_7,
+    (0, 8): RELEASE_0_8,
 }
 
 DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
@@ -42,7 +44,7 @@ _ROOT: Final = Path(__file__).parents[2]
 
 def level_of(release: str) -> str:
     """The feature level of a new cluster of ``release``. Not every release has its own."""
-    return {"0.5": "0.4", "0.7": "0.6"}.get(release, release)
+    return {"0.5": "0.4", "0.7": "0.6", "0.8": "0.6"}.get(release, release)
 
 
 def extract_data(release: str, target: Path) -> None:

@@ -24,6 +24,7 @@ from upgrade.release import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
     source_of,
 )
 
@@ -63,7 +64,8 @@ class EarlierRelease:
         pytest.param(RELEASE_0_4, id="0.4", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_5, id="0.5", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_6, id="0.6", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_7, id="0.7"),
+        pytest.param(RELEASE_0_7, id="0.7", marks=pytest.mark.slow),
+        pytest.param(RELEASE_0_8, id="0.8"),
     ]
 )
 def earlier(request: pytest.FixtureRequest) -> Iterator[EarlierRelease]:

@@ -12,6 +12,7 @@ from upgrade.release import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
     environment_of,
 )
 from upgrade.test_older_nodes import running
@@ -58,10 +59,12 @@ with Client(sys.argv[1]) as client:
         pytest.param(None, RELEASE_0_5, id="node-0.5"),
         pytest.param(None, RELEASE_0_6, id="node-0.6"),
         pytest.param(None, RELEASE_0_7, id="node-0.7"),
+        pytest.param(None, RELEASE_0_8, id="node-0.8"),
         pytest.param(RELEASE_0_3, None, id="client-0.3"),
         pytest.param(RELEASE_0_5, None, id="client-0.5"),
         pytest.param(RELEASE_0_6, None, id="client-0.6"),
         pytest.param(RELEASE_0_7, None, id="client-0.7"),
+        pytest.param(RELEASE_0_8, None, id="client-0.8"),
     ],
 )
 def test_a_client_produces_follows_and_replays_many_partitions(tmp_path, client, node):

@@ -17,7 +17,6 @@ import pytest
 from quorumlog.protocol.releases import level_text
 from quorumlog.types import subclassable
 from upgrade.make_pickles import CLASSES, described, entry_of, has_sample, items_of, samples
-from upgrade.release import RELEASES
 
 WITHOUT_SAMPLE = {
     "It holds a future.": "SubmittedRun SyncSubmittedRun",
@@ -38,6 +37,9 @@ WITHOUT_SAMPLE = {
     """,
 }
 RENAMED = {"HousekeepingReport": "MaintenanceReport", "sleep_after_s": "quiesce_after_s"}
+
+RELEASES = [(0, minor) for minor in range(1, 8)]
+"""Those whose pickles are recorded."""
 
 pytestmark = pytest.mark.filterwarnings("ignore:Pickle, copy, and deepcopy support")  # of itertools
 with_releases = pytest.mark.parametrize("release", [level_text(each) for each in RELEASES])
@@ -126,7 +128,7 @@ def test_each_value_reaches_its_field_also_in_a_subclass(release):
             assert found == state, f"add the new fields of {name} to ADDED_FIELDS"
 
 
-def test_new_fields_come_last_so_that_the_last_release_loads_the_pickles_of_this_one():
+def test_new_fields_come_last_so_that_release_0_7_loads_the_pickles_of_this_one():
     for name, entry in pickles_of(level_text(max(RELEASES))).items():
         if is_pickled_by_position(CLASSES.get(name)):
             names = [each.name for each in dataclasses.fields(CLASSES[name])]

@@ -38,9 +38,17 @@ from upgrade.release import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
     RELEASES,
     source_of,
 )
+
+IGNORED_BY_RELEASE_0_8: set[str] = set()
+"""Only new names in a released format belong here, with a test that earlier releases keep them and
+work as before."""
+
+NEEDS_LEVEL_0_9: set[str] = set()
+"""All else that release 0.8 does not know. That level does not exist yet."""
 
 IGNORED_BY_RELEASE_0_7 = {
     *("key failed/", "key lost/", "key picked/", "key ahead/"),  # test_queue_changes.py
@@ -49,11 +57,6 @@ IGNORED_BY_RELEASE_0_7 = {
     # test_new_protocol_with_0_7.py
     *("key kafka/seated", "key kafka/epoch", "key kafka/setting/", "key kafka/since"),
 }
-"""Only new names in a released format belong here, with a test that earlier releases keep them and
-work as before."""
-
-NEEDS_LEVEL_0_8: set[str] = set()
-"""All else that release 0.7 does not know. That level does not exist yet."""
 
 DERIVED_OBJECTS = {r'magic b"QLU\x01"'}
 """Release 0.7 never opens the checkpoint of an erasure, and needs none (test_mixed_buckets.py)."""
@@ -121,16 +124,18 @@ def names_of(commit):
 
 
 def test_everything_that_an_earlier_release_does_not_know_is_listed():
-    of_0_2, of_0_3, of_0_4, of_0_5, of_0_6, of_0_7 = map(
-        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7)
+    of_0_2, of_0_3, of_0_4, of_0_5, of_0_6 = map(
+        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
     )
+    of_0_7, of_0_8 = names_of(RELEASE_0_7), names_of(RELEASE_0_8)
     present = set(stored_formats.names())
-    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= of_0_6 <= of_0_7 <= present
+    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= of_0_6 <= of_0_7 <= of_0_8 <= present
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
     assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
     assert of_0_5 - of_0_4 == IGNORED_BY_RELEASE_0_4
     assert of_0_6 - of_0_5 == IGNORED_BY_RELEASE_0_5
     assert of_0_7 - of_0_6 == IGNORED_BY_RELEASE_0_6
+    assert of_0_8 - of_0_7 == IGNORED_BY_RELEASE_0_7
 
 
 def versions_in(package: Path) -> Counter[str]:
@@ -150,17 +155,17 @@ def versions_in(package: Path) -> Counter[str]:
 
 
 def test_a_feature_level_guards_every_new_format():
-    of_0_4, of_0_5, of_0_6, of_0_7 = (
+    of_0_4, of_0_5, of_0_6, of_0_7, of_0_8 = (
         versions_in(source_of(each) / "quorumlog")
-        for each in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7)
+        for each in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8)
     )
     # The search finds the commit file and the backups that release 0.5 has added without a level.
     assert {'magic b"QLK"', "FORMAT 3"} <= set(of_0_5 - of_0_4)
     assert set(of_0_7 - of_0_6) == DERIVED_FILES
-    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_7)
-    new_names = set(stored_formats.names()) - names_of(RELEASE_0_7)
-    unknown = (new_versions - DERIVED_OBJECTS) | (new_names - IGNORED_BY_RELEASE_0_7)
-    assert unknown == NEEDS_LEVEL_0_8
+    assert set(of_0_8 - of_0_7) == DERIVED_OBJECTS
+    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_8)
+    new_names = set(stored_formats.names()) - names_of(RELEASE_0_8)
+    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_8) == NEEDS_LEVEL_0_9
 
 
 @pytest.mark.parametrize("reason", ["rot", "x" * 2000], ids=["short", "longest"])

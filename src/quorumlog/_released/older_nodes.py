@@ -64,9 +64,12 @@ _RELEASED_CALLS: Final = {
     ),
     ((0, 5), ADMIN_SERVICE): "RecoverPartitions",
     ((0, 5), TABLES_SERVICE): "AbortTransaction ListTransactions",
+    ((0, 8), ADMIN_SERVICE): "AcceptLoss GetScavengeProgress Scavenge Scrub",
+    ((0, 8), LOG_SERVICE): "GetRecord",
+    ((0, 8), TABLES_SERVICE): "AlterQueue",
 }
 """The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
-_NEXT_RELEASE: Final = (0, 8)
+_NEXT_RELEASE: Final = (0, 9)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
