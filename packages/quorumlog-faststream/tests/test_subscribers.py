@@ -62,18 +62,39 @@ async def test_members_of_a_group_share_records_and_other_subscribers_get_all(br
 
 
 @pytest.mark.parametrize("options", [{"group": "g"}, {}], ids=["group", "plain"])
-async def test_a_nack_repeats_the_record_before_the_next_one(broker, options) -> None:
+@pytest.mark.parametrize(
+    "policy", [{}, {"ack_policy": AckPolicy.MANUAL}], ids=["default", "manual"]
+)
+async def test_a_failure_repeats_the_record_before_the_next_one(broker, options, policy) -> None:
     seen = []
 
-    @broker.subscriber("t", ack_policy=AckPolicy.NACK_ON_ERROR, retry_delay_s=0.01, **options)
+    @broker.subscriber("t", retry_delay_s=0.01, **options, **policy)
     async def handle(body: str, message: QuorumlogMessage) -> None:
         seen.append((body, message.attempt))
         if body == "a" and message.attempt < 3:
             raise OSError
+        await message.ack()
 
     async with TestQuorumlogBroker(broker, raise_errors=False):
         await broker.publish_batch("a", "b", topic="t")
     assert seen == [("a", 1), ("a", 2), ("a", 3), ("b", 1)]
+
+
+async def test_a_record_whose_parser_fails_comes_again() -> None:
+    async def parser(delivery, original):
+        if delivery.record.offset == 0 and delivery.attempt == 1:
+            raise ConnectionError("the schema registry is down")
+        return await original(delivery)
+
+    broker, seen = QuorumlogBroker(logger=None, parser=parser), []
+
+    @broker.subscriber("t", group="g", retry_delay_s=0.01)
+    async def handle(body: str) -> None:
+        seen.append(body)
+
+    async with TestQuorumlogBroker(broker, raise_errors=False):
+        await broker.publish_batch("a", "b", topic="t")
+    assert seen == ["a", "b"]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ async def test_publish_raises_what_no_middleware_suppresses(options):
     middleware = ExceptionMiddleware({KeyError: lambda error: None})
     broker = QuorumlogBroker(logger=None, middlewares=[middleware])
     errors = [TimeoutError("late"), KeyError(), AckMessage(), RejectMessage(), SkipMessage()]
-    subscriber = broker.subscriber("t", retry_delay_s=0, **options)
+    subscriber = broker.subscriber("t", ack_policy=AckPolicy.REJECT_ON_ERROR, **options)
 
     @subscriber(filter=lambda message: message.body != b"filtered")
     async def handle(number: int) -> None:
@@ -53,7 +53,7 @@ async def test_the_error_of_a_later_handler_reaches_only_the_publish_that_caused
 async def test_an_error_that_holds_up_a_group_is_raised_instead_of_the_timeout():
     broker = QuorumlogBroker(logger=None)
 
-    @broker.subscriber("t", group="g", ack_policy=AckPolicy.NACK_ON_ERROR)
+    @broker.subscriber("t", group="g")
     async def invert(number: int) -> float:
         return 1 / number
 

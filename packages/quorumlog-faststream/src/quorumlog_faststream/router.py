@@ -60,7 +60,7 @@ class QuorumlogRegistrator(Registrator[Delivery, QuorumlogConfig]):
                 queue, each process gets all records, and stores no position.
             start: where a new group or queue begins. None: ``earliest``, or without either
                 ``latest``.
-            ack_policy: default: ``NACK_ON_ERROR`` in a queue, and otherwise ``REJECT_ON_ERROR``.
+            ack_policy: default: ``NACK_ON_ERROR``, so a record whose handler fails comes again.
             retry_delay_s: the delay after the first nack. It doubles each time, up to 300 s.
             max_workers: in a queue, the number of handlers that run at once.
             max_attempts: in a queue, a record becomes a dead letter after this number of

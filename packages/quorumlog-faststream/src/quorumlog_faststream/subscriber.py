@@ -82,7 +82,7 @@ class SubscriberOptions(SubscriberUsecaseConfig):
         for policy in (self._ack_policy, self._outer_config.ack_policy):
             if policy is not EMPTY:
                 return policy
-        return AckPolicy.REJECT_ON_ERROR if self.queue is None else AckPolicy.NACK_ON_ERROR
+        return AckPolicy.NACK_ON_ERROR
 
 
 class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
@@ -297,16 +297,19 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
 
     async def process_message(self, msg: Delivery) -> Response:
         """Also report a handler's error to the hooks, so that the test client can raise it, as
-        FastStream's own test clients do.
+        FastStream's own test clients do. And repeat a failed record that has no outcome, or the
+        next ack of a group would pass it. That happens with ``MANUAL``, and if a parser fails.
         """
         try:
             return await super().process_message(msg)
         except Exception as error:
             if msg.attempt == 1 and postponement(error) is None:
                 self._connection.hooks.failed(msg.record, error)
+            if self.ack_policy in (AckPolicy.NACK_ON_ERROR, AckPolicy.MANUAL):
+                await self._release(msg, None)
             raise
 
-    async def _release(self, delivery: Delivery, reason: str) -> None:
+    async def _release(self, delivery: Delivery, reason: str | None) -> None:
         with suppress(QuorumlogError):  # the record is delivered again then, too
             await (await message.parse(delivery)).nack(reason=reason)
 
