@@ -211,7 +211,7 @@ class OutputBarrier(ClientLosses):
     def __init__(self, now_s: Callable[[], float]) -> None:
         super().__init__({})
         self.shutdown = Shutdown(now_s)
-        self.strays = Strays(self.producers, now_s, self.shutdown.is_active)
+        self.strays = Strays(self.producers)
         self.called_back = ClientLosses(self.producers)
         """The failures that went to ``on_delivery``, which are not in ``lost_count``."""
         self.feeds: dict[Feed, None] = {}

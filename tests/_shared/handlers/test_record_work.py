@@ -15,7 +15,7 @@ from quorumlog import (
     UndecodableValue,
 )
 from quorumlog._shared.handlers import read_ahead
-from support.coordinators import on_nodes
+from support.coordinators import new_client, on_nodes
 
 both_kinds = pytest.mark.parametrize("kind", ["group", "checkpoint"])
 
@@ -215,22 +215,19 @@ async def test_a_record_whose_output_is_lost_is_unfinished(cluster, client, call
 
 
 @pytest.mark.parametrize("kind", ["group", "checkpoint", "queue"])
-@pytest.mark.filterwarnings("ignore:records for topic 'fenced' have failed")
 @on_nodes(1)
-async def test_an_unrelated_producer_fails_no_record(cluster, client, kind):
+async def test_a_producer_of_another_client_fails_no_record(cluster, client, kind):
     await fill(client, 10)
-    producer, sink = await fenced_producer(client), Sink()
     opened = client.queue("in", "q", codec=JSON) if kind == "queue" else reader(client, kind)
-    with suppress(StaleFencingToken):  # it fails without any handler, so none is repeated for it
-        await producer.send(b"")
-    async with opened as consumer:
+    async with new_client(cluster, "metrics") as other, opened as consumer:
+        producer, sink = await fenced_producer(other), Sink()
         working = asyncio.create_task(consumer.work(sink.handle))
         for _ in range(100):
             await producer.produce(b"")
             await asyncio.sleep(0.08)
         consumer.stop()
         await working
-    producer.abort()
+        producer.abort()
     sink.check_once_and_in_order(10)
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import Context
 
 import pytest
@@ -82,7 +82,7 @@ async def test_a_job_whose_stray_is_always_refused_becomes_a_dead_letter(cluster
     producer, attempts = await prepare(client, 3), []
     await work_for(30, reader(client, "queue", 2), handle, concurrency=2)
     producer.abort()
-    assert (Counter(attempts), await dead_letter_count(client)) == ({1: 9, 2: 3}, 3)
+    assert (Counter(attempts), await dead_letter_count(client)) == ({1: 6, 2: 3}, 3)
 
 
 @pytest.mark.parametrize("has_transaction", [False, True])
@@ -141,7 +141,7 @@ async def test_an_error_that_the_handler_has_taken_repeats_nothing(cluster, clie
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize("interval_s", [0.07, 1.3])
 @on_nodes(1)
-async def test_an_unrelated_producer_repeats_busy_handlers_at_most_once(
+async def test_no_input_is_finished_without_its_stray_if_others_share_the_producer(
     cluster, client, kind, concurrency, interval_s
 ):
     async def report():
@@ -150,18 +150,31 @@ async def test_an_unrelated_producer_repeats_busy_handlers_at_most_once(
             await producer.produce(b"")
 
     async def handle(record):
-        runs[record.offset] += 1
-        await asyncio.sleep(2)
+        await without_context(producer.produce(b""))
+        await asyncio.sleep(0.5)
 
-    producer, runs = await prepare(client, 6), Counter()
+    producer = await prepare(client, 6)
     reporting = asyncio.create_task(report())
-    with pytest.warns(RuntimeWarning, match="records for topic 'out' have failed"):
+    with nullcontext() if kind == "queue" else pytest.raises(StaleFencingToken):
         await work_for(40, reader(client, kind), handle, concurrency=concurrency)
     reporting.cancel()
     producer.abort()
-    assert (len(runs), await lag(client)) == (6, 0)
-    assert max(runs.values()) <= 2
-    assert kind != "queue" or await dead_letter_count(client) == 0
+    assert await (dead_letter_count(client) if kind == "queue" else lag(client)) == 6
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+@on_nodes(1)
+async def test_a_job_is_not_accepted_if_only_a_callback_got_the_failure(
+    cluster, client, has_context
+):
+    async def handle(job):
+        producing = producer.produce(b"", on_delivery=id)
+        await (producing if has_context else without_context(producing))
+
+    producer = await prepare(client, 1)
+    await work_for(30, reader(client, "queue"), handle)
+    producer.abort()
+    assert await dead_letter_count(client) == 1
 
 
 @pytest.mark.parametrize("kind", ["queue", "group"])
@@ -184,11 +197,12 @@ async def test_an_input_is_unfinished_while_its_stray_has_no_leader(cluster, cli
     assert (await lag(client), await client.offset("out", 0, "latest")) == (0, 1)
 
 
-@pytest.mark.filterwarnings("ignore:records for topic 'out'")
 @pytest.mark.parametrize("kind", ["queue", "group"])
 @pytest.mark.parametrize("call", ["produce", "send"])
 @on_nodes(3)
-async def test_an_unrelated_producer_without_a_leader_stalls_no_work(cluster, client, kind, call):
+async def test_inputs_wait_for_a_busy_producer_without_a_leader_unless_its_caller_does(
+    cluster, client, kind, call
+):
     async def report():
         await has_begun.wait()
         while True:
@@ -211,7 +225,8 @@ async def test_an_unrelated_producer_without_a_leader_stalls_no_work(cluster, cl
         reporting = asyncio.create_task(report())
         working = asyncio.create_task(work_for(40, consumer, handle))
         await asyncio.sleep(25)
-        assert (offsets, await lag(client)) == (list(range(10)), 0)
+        assert await lag(client) == (10 if call == "produce" else 0)
         reporting.cancel()
         cluster.restart(cluster.nodes[holder])
         await working
+    assert (offsets, await lag(client)) == (list(range(10)), 0)

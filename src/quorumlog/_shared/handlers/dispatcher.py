@@ -16,7 +16,6 @@ import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import Final
 
 from quorumlog._shared.handlers.backlog import Backlog
 from quorumlog._shared.handlers.calls import SLICE_S, Call, StopEvent
@@ -24,8 +23,6 @@ from quorumlog._shared.handlers.gaps import Gaps
 from quorumlog._shared.handlers.lots import Lot
 from quorumlog._shared.handlers.options import RecordOptions
 from quorumlog._shared.handlers.source import Source
-
-_PAUSE_CHECK_S: Final = 0.05
 
 
 class Ended:
@@ -74,7 +71,6 @@ class Dispatcher:
         self._source = source
         self._options = options
         self._stop = stop
-        self._strays = source.client.strays
         self._start = start
         self._collect = collect
         self._lock = threading.RLock()
@@ -183,8 +179,6 @@ class Dispatcher:
     def _begin_calls(self, now_s: float) -> float:
         if self._source.is_lost:
             return inf
-        if self._strays is not None and self._strays.is_paused:
-            return now_s + _PAUSE_CHECK_S
         size = self._options.batch_size or self.slice_records
         while self._free_handlers:
             lot = self.backlog.take(size, self._batch_wait_s, now_s)

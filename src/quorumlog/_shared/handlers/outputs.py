@@ -19,12 +19,11 @@ class Output:
 
     Attributes:
         input_index: the ``input_index`` of its handler when it was produced.
-        has_callback: the program has passed ``on_delivery``.
         was_raised: a ``flush`` has raised the failure in its handler.
     """
 
     input_index = 0
-    is_done = has_callback = was_raised = False
+    is_done = was_raised = False
     error: BaseException | None = None
     _wakers: tuple[Callable[[], object], ...] = ()
 
@@ -59,14 +58,12 @@ class HandlerOutputs:
         watch: for the records that it may have produced outside its context.
     """
 
-    __slots__ = ("_outputs", "_trusts_callbacks", "input_index", "is_open", "watch")
+    __slots__ = ("_outputs", "input_index", "is_open", "watch")
 
-    def __init__(self, *, trusts_callbacks: bool = False) -> None:
-        """``trusts_callbacks``: a failure that ``on_delivery`` gets is no loss."""
+    def __init__(self) -> None:
         self.input_index = 0
         self.is_open = True
         self.watch: Watch | None = None
-        self._trusts_callbacks = trusts_callbacks
         self._outputs: list[Output] = []
 
     @property
@@ -92,7 +89,7 @@ class HandlerOutputs:
         """The number of inputs, from the first on, that are handled and have all outputs stored."""
         count = self.input_index  # first, because the handler may be running in a thread
         for output in self._outputs:
-            if not output.is_done or self._is_lost(output):
+            if not output.is_done or output.is_lost:
                 return min(output.input_index, count)
         return count
 
@@ -101,12 +98,9 @@ class HandlerOutputs:
         for output in self._outputs:
             if not output.is_done:
                 await output.wait()
-            if self._is_lost(output):
+            if output.is_lost:
                 return output.error
         return None
-
-    def _is_lost(self, output: Output) -> bool:
-        return output.is_lost and not (output.has_callback and self._trusts_callbacks)
 
 
 current_outputs: Final[ContextVar[HandlerOutputs | None]] = ContextVar(

@@ -191,7 +191,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
     @contextmanager
     def _collecting_outputs(self) -> Iterator[None]:
         """Surrounds the handler. Only what it may have produced then decides about this job."""
-        outputs = self._outputs = HandlerOutputs(trusts_callbacks=True)
+        outputs = self._outputs = HandlerOutputs()
         strays = self._session.outputs.strays
         watch = outputs.watch = strays.begin()
         token = current_outputs.set(outputs)

@@ -33,7 +33,7 @@ from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import J, Job
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.letters.keeping import take_over_queue_progress
-from quorumlog.client.groups.session import GIVEN_BACK, Session
+from quorumlog.client.groups.session import Session
 from quorumlog.client.groups.shared import find_shared
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
@@ -334,24 +334,14 @@ class Queue(KeepsFormerNames, Generic[V]):
         return self._order.kept_by(handler) if self._options.settings.ordered else handler
 
     async def _take_for_work(self, kind: Callable[..., J]) -> J:
-        """As :meth:`take` for an open queue, but only log an outage, and wait while the client's
-        handlers pause."""
+        """As :meth:`take` for an open queue, but only log an outage."""
         while True:
             try:
-                job = await self.take(kind)
-                break
+                return await self.take(kind)
             except Unavailable as error:
                 if error is self._error:
                     raise
                 _log.warning("group_left", group=self.group, reason=str(error))
-        strays = self._services.readers.outputs.strays
-        if strays.is_paused:
-            try:
-                await strays.resumed()
-            except asyncio.CancelledError:
-                job._settle_soon(GIVEN_BACK)
-                raise
-        return job
 
     async def _wait(self, session: Session | None) -> None:
         waiter = asyncio.get_running_loop().create_future()

@@ -36,7 +36,6 @@ class CallbackOutput(Output):
     def __init__(self, producer: object, on_delivery: OnDelivery) -> None:
         super().__init__(producer)
         self.__wrapped__ = on_delivery
-        self.has_callback = not is_unwatched(on_delivery)
 
     def __call__(self, outcome: RecordMetadata | QuorumlogError) -> None:
         self.end(outcome if isinstance(outcome, QuorumlogError) else None)

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple, Protocol
 from quorumlog._base.runtime.checks import whole_number
 from quorumlog._base.scalars import argument, as_bytes
 from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
-from quorumlog._shared.handlers.strays import Target
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import DeliveryFuture
@@ -84,7 +83,6 @@ class ProducerEngine:
         self.services = services
         self.options = options
         self.tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
-        self.target = Target(topic, options.fencing_token)
         self.is_closed = self.has_strays = False
         self.buffer = Buffer(options.buffer_bytes)
         self.placement = Placement(

@@ -22,6 +22,8 @@ from quorumlog.errors import QuorumlogError
 class KnownProducer(OpenProducer, StrayProducer, Protocol):
     """The object by which the client and its handlers know a producer."""
 
+    topic: str
+
 
 class Outcomes:
     """The end of the path of a producer's records. Its senders report each batch here once."""
@@ -29,7 +31,7 @@ class Outcomes:
     def __init__(self, producer: KnownProducer, buffer: Buffer, barrier: OutputBarrier) -> None:
         """``producer`` only identifies the source of a failure, and is never called."""
         self._producer = weakref.ref(producer)  # a closed one needs no garbage collection
-        self._target = producer.target
+        self._topic = producer.topic
         self._buffer = buffer
         self._barrier = barrier
         self._callbacks = DueCallbacks()
@@ -60,17 +62,15 @@ class Outcomes:
     ) -> None:
         """``base_offset`` is None if the log has the batch at an unknown offset."""
         self._buffer.release(batch.size_bytes)
-        self._barrier.strays.note_stored(self._target, partition)
         if self._handler_outputs:
             for future in batch.futures():
                 if (output := self._handler_outputs.pop(future, None)) is not None:
                     output.end(None)
-        if calls := batch.acknowledge(self._target.topic, partition, base_offset, timestamp_ms):
+        if calls := batch.acknowledge(self._topic, partition, base_offset, timestamp_ms):
             self._callbacks.add(calls, loop)
 
     def batch_failed(
         self,
-        partition: int,
         batch: ProducerBatch,
         error: QuorumlogError,
         loop: asyncio.AbstractEventLoop,
@@ -79,7 +79,7 @@ class Outcomes:
         if calls := batch.fail(error):
             self._callbacks.add(calls, loop)
         self.note_error(error)
-        self._count_losses(partition, batch, error)
+        self._count_losses(batch, error)
 
     def note_error(self, error: QuorumlogError) -> None:
         """Let the next ``flush`` raise ``error``, unless there is an earlier one."""
@@ -131,12 +131,12 @@ class Outcomes:
             return None
         count = unacknowledged + failed
         records = "1 record" if count == 1 else f"{count} records"
-        return f"{records} for topic {self._target.topic!r} may be lost: {', and '.join(causes)}"
+        return f"{records} for topic {self._topic!r} may be lost: {', and '.join(causes)}"
 
     def forget_losses(self) -> None:
         self._losses.reset()
 
-    def _count_losses(self, partition: int, batch: ProducerBatch, error: QuorumlogError) -> None:
+    def _count_losses(self, batch: ProducerBatch, error: QuorumlogError) -> None:
         producer = cast(KnownProducer, self._producer())  # the client keeps an open one
         barrier = self._barrier
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
@@ -145,7 +145,7 @@ class Outcomes:
         if with_callback := len(batch.callbacks) - without_callback:
             barrier.called_back.note_lost(with_callback, error, producer)
         strays: list[Output] = []
-        if any(is_unwatched(it) and not isinstance(it, Output) for it in batch.callbacks.values()):
+        if any(not isinstance(it, Output) for it in batch.callbacks.values()):
             strays.append(Output(producer))
             strays[0].end(error)
         for future, record_count in batch.futures().items():
@@ -161,7 +161,7 @@ class Outcomes:
                 strays.append(output)
             output.failure = failure
             output.end(error)
-        barrier.strays.note_failed(producer, partition, strays)
+        barrier.strays.note_failed(producer, strays)
 
 
 class _FutureOutput(Output):

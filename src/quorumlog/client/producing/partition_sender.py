@@ -422,7 +422,7 @@ class PartitionSender:
         for batch, error in lost:
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
-            self._outcomes.batch_failed(self._partition, batch, error, self._loop)
+            self._outcomes.batch_failed(batch, error, self._loop)
         self._end_barriers()
 
     def _set_timer(self) -> None:
