@@ -529,7 +529,7 @@ def _replacements(node: ast.AST, source: str) -> Iterator[tuple[ast.expr | ast.s
             passed = ", ".join(_text(each, source) for each in (*arguments, *keywords))
             yield node, f"{_text(function, source)}({passed})"
         case ast.Attribute(ast.Name("asyncio"), "current_task"):
-            yield node, "threading.get_ident"
+            yield node, "threading.current_thread"
         case ast.Subscript(ast.Name("Awaitable"), result):
             yield node, _text(result, source)
         case ast.ListComp(ast.Name(item), [ast.comprehension(ast.Name(target), items, [])]):

@@ -76,7 +76,9 @@ class _Programs:
         def count_loss(partitions: object) -> None:
             self._losses["lost memberships"] += 1
 
-        with client.group_consumer(JOBS, "readers", start="latest", on_lost=count_loss) as member:
+        with client.group_consumer(
+            JOBS, "readers", start="latest", on_lost=count_loss, auto_commit_s=5
+        ) as member:
             for _ in member:
                 member.commit()
                 yield

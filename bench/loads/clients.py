@@ -74,7 +74,7 @@ async def _read_native(schedule: Schedule, times: Times) -> None:
     from quorumlog import AsyncClient
 
     async def read(topic: str) -> None:
-        async with client.consumer(topic, group=f"{GROUP}-{topic}") as consumer:
+        async with client.consumer(topic, group=f"{GROUP}-{topic}", auto_commit_s=5) as consumer:
             async for record in consumer:
                 times.deliver(number_in(record.value))
 

@@ -79,6 +79,7 @@ async def _stay_in_group(client: AsyncClient, reports: Connection) -> None:
                 ttl_s=_TTL_S,
                 on_assigned=lambda _: reports.send(("group", True)),
                 on_lost=lambda _: reports.send(("group", False)),
+                auto_commit_s=5,
             ) as consumer:
                 async for _ in consumer:
                     pass

@@ -108,7 +108,10 @@ async def _steady(partitions: int, client: AsyncClient, topic: str) -> AsyncIter
         return latencies_s
 
     await client.create_topic(topic, partitions, NODES)
-    async with client.producer(topic) as producer, client.consumer(topic, group=topic) as consumer:
+    async with (
+        client.producer(topic) as producer,
+        client.consumer(topic, group=topic, auto_commit_s=5) as consumer,
+    ):
         records = aiter(consumer)
         await asyncio.gather(*(producer.send(_VALUE, partition=each) for each in range(partitions)))
         await receive(partitions)

@@ -79,7 +79,7 @@ async def test_each_kind_of_client_is_told_of_the_restore(site, caplog):
         await lock.acquire()
         readers = [
             await enter(client.consumer("events")),
-            await enter(client.consumer("events", group="g")),
+            await enter(client.consumer("events", group="g", auto_commit_s=5)),
             await enter(client.queue("events", "q")),
             await enter(table.watch()),
             await enter(store.subscribe()),

@@ -47,7 +47,7 @@ def client(cluster: Cluster) -> Iterator[Client]:
         client.table("settings").put("colour", colour)
     with (
         client.lock("backup", value="host-a:41", ttl_s=60),
-        client.consumer("orders", group="billing") as consumer,
+        client.consumer("orders", group="billing", auto_commit_s=5) as consumer,
     ):
         next(iter(consumer))
         yield client

@@ -75,7 +75,10 @@ async def test_new_groups_start_with_half_of_the_nodes(cluster, client):
     await asyncio.sleep(2)
     with pytest.raises(UnknownTopic):
         await client.offset("missing", 0, "latest")
-    async with client.group_consumer("t", "g") as member, client.queue("t", "q") as queue:
+    async with (
+        client.group_consumer("t", "g", auto_commit_s=5) as member,
+        client.queue("t", "q") as queue,
+    ):
         assert (await anext(member)).offset == (await queue.get()).record.offset == 0
 
 

@@ -136,7 +136,7 @@ async def test_a_following_consumer_reads_added_partitions_from_their_first_reco
     async with (
         client_of(cluster) as client,
         client.producer("t") as producer,
-        client.consumer("t", start=start, checkpoint="c") as consumer,
+        client.consumer("t", start=start, checkpoint="c", auto_commit_s=None) as consumer,
         client.consumer("t", partitions=[0]) as narrow,
     ):
         cluster.add_partitions("t", 3)
@@ -155,7 +155,7 @@ async def test_a_following_consumer_reads_added_partitions_from_their_first_reco
     # Another consumer with this checkpoint continues in all partitions.
     async with (
         client_of(cluster) as client,
-        client.consumer("t", checkpoint="c", follow=False) as consumer,
+        client.consumer("t", checkpoint="c", follow=False, auto_commit_s=None) as consumer,
     ):
         assert [record async for record in consumer] == []
 
@@ -182,6 +182,7 @@ async def test_a_consumer_with_a_checkpoint_reads_added_partitions_from_the_star
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"before")
         options: dict[str, Any] = {"checkpoint": "c", "start": "latest", "follow": False}
+        options["auto_commit_s"] = None
         async with client.consumer("t", **options) as consumer:
             assert [record.value async for record in consumer] == []
             await consumer.commit()

@@ -87,7 +87,9 @@ async def test_iterating_continues_after_a_value_that_cannot_be_decoded() -> Non
     cluster = HookedCluster(nodes=1)
     fill(cluster.add_topic("t")[0], [b"0", b"{", b"2", b"", b"4"])
     async with client_of(cluster) as client:
-        async with client.consumer("t", codec=JSON, follow=False, checkpoint="c") as consumer:
+        async with client.consumer(
+            "t", codec=JSON, follow=False, checkpoint="c", auto_commit_s=None
+        ) as consumer:
             values: list[object] = []
             while True:
                 try:

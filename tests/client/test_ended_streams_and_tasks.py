@@ -20,8 +20,10 @@ PARTITIONS = 16
 CONSUMERS = {
     "standalone": lambda client: client.consumer("in"),
     "topics": lambda client: client.multi_topic_consumer(["in*"]),
-    "group": lambda client: client.consumer("in", group="g"),
-    "group of topics": lambda client: client.multi_topic_consumer(["in*"], group="g"),
+    "group": lambda client: client.consumer("in", group="g", auto_commit_s=5),
+    "group of topics": lambda client: client.multi_topic_consumer(
+        ["in*"], group="g", auto_commit_s=5
+    ),
     "queue": lambda client: client.queue("in", "g"),
 }
 

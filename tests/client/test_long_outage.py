@@ -108,7 +108,7 @@ def test_a_lease_is_lost_while_an_election_and_a_worker_continue():
 CONSUMERS = {
     "consumer": lambda client: client.consumer("t"),
     "prefix": lambda client: client.multi_topic_consumer(["t*"]),
-    "group": lambda client: client.group_consumer("t", "g"),
+    "group": lambda client: client.group_consumer("t", "g", auto_commit_s=5),
     "queue": lambda client: client.queue("t", "q"),
 }
 READERS = CONSUMERS | {

@@ -200,7 +200,7 @@ def test_a_group_starts_and_commits_with_few_calls(monkeypatch):
         await client.create_topic("in", partitions=COUNT, replicas=1)
         async with client.producer("in") as producer:
             await send_to_all(producer)
-        async with client.consumer("in", group="g") as consumer:
+        async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
             assert len({(await anext(consumer)).partition for _ in range(COUNT)}) == COUNT
             del calls["Write"]
             assert len(await consumer.commit()) == COUNT

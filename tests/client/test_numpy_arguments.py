@@ -88,7 +88,9 @@ def _consumers(client: Any, name: str) -> None:
             assert b"".join(_values(consumer)) == expected
     with client.consumer(name, end=3, partitions=[0], since=PAST, before=FUTURE) as consumer:
         assert _values(consumer) == [b"b", b"c"]
-    with client.consumer(name, partitions=[0], checkpoint="c", fencing_token=7) as consumer:
+    with client.consumer(
+        name, partitions=[0], checkpoint="c", fencing_token=7, auto_commit_s=None
+    ) as consumer:
         consumer.pause(partition=0)
         consumer.seek(partition=0, start=3)
         consumer.resume(partition=0)
@@ -101,7 +103,14 @@ def _consumers(client: Any, name: str) -> None:
         with pytest.raises(TimeoutError):
             consumer.next_batch(SHORT_S)
     with client.multi_topic_consumer(
-        [name], start=PAST, end=FUTURE, since=0, before=FUTURE, checkpoint="m", fencing_token=7
+        [name],
+        start=PAST,
+        end=FUTURE,
+        since=0,
+        before=FUTURE,
+        checkpoint="m",
+        fencing_token=7,
+        auto_commit_s=None,
     ) as consumer:
         consumer.pause(name, 0)
         consumer.seek(name, 0, 4)
@@ -146,7 +155,9 @@ def _groups(client: Any, name: str) -> None:
         consumer.transaction().append(name, b"c", partition=0, timestamp=PAST).put_in(
             client.table(name + "-table"), "k", b"v", ttl_s=LONG_S
         )
-    with client.group_consumer([name], name + "-i", start=1, instance="i") as consumer:
+    with client.group_consumer(
+        [name], name + "-i", start=1, instance="i", auto_commit_s=5
+    ) as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"b"]
     with client.multi_topic_consumer([name], group=name + "-m", auto_commit_s=LONG_S) as consumer:
         assert len(consumer.getmany(LONG_S, max_records=1)) == 1
@@ -248,7 +259,7 @@ def _events(store: Any) -> None:
     if hasattr(store.target, "queue"):
         with store.queue(f"q{event.id}", start=1) as queue:
             assert queue.get(LONG_S).value.version == 1
-        with store.group_consumer(f"g{event.id}", start=PAST) as consumer:
+        with store.group_consumer(f"g{event.id}", start=PAST, auto_commit_s=5) as consumer:
             assert consumer.getmany(LONG_S)[0].value.version == 0
     assert store.wait_for(1, timeout_s=LONG_S).id == event.id
     for options in ({}, {"stream": "a"}):

@@ -106,7 +106,7 @@ async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -
     cluster.add_topic("t", 2)
     await fill(cluster, "old", 3)
     async with client_of(cluster) as client:
-        async with client.consumer("t", checkpoint="billing") as consumer:
+        async with client.consumer("t", checkpoint="billing", auto_commit_s=None) as consumer:
             for _ in range(3):
                 await anext(consumer)
             cluster.recreate("t", 2)
@@ -116,7 +116,9 @@ async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -
             with pytest.raises(TopicRecreated):
                 await client.commit_checkpoint("t", "billing", {0: consumer.position(0)})
         assert await client.checkpoints("t") == {}
-        async with client.consumer("t", checkpoint="billing", follow=False) as consumer:
+        async with client.consumer(
+            "t", checkpoint="billing", follow=False, auto_commit_s=None
+        ) as consumer:
             assert (await anext(consumer)).value == b"new 0"
             assert await consumer.commit() == {0: 1, 1: 0}
 
@@ -129,7 +131,7 @@ async def test_a_consumer_that_opens_during_a_recreation_commits_in_the_new_topi
     async with client_of(cluster) as client:
         await client.commit_checkpoint("t", "billing", {0: 3})
         cluster.fail("GetNotes", Unavailable("not now"))
-        consumer = client.consumer("t", checkpoint="billing")
+        consumer = client.consumer("t", checkpoint="billing", auto_commit_s=None)
         opening = asyncio.ensure_future(consumer.open())
         while ("node1:7400", "ListOffsets") not in cluster.calls:
             await asyncio.sleep(0.0001)

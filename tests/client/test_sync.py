@@ -96,7 +96,7 @@ def test_an_interrupted_call_loses_no_batch_and_commit_skips_none(
     with client.producer("t") as producer:
         for number in range(40):
             producer.send_many([b"a", b"b", b"c"], partition=number % 2)
-    consumer = client.consumer("t", checkpoint="c", follow=False)
+    consumer = client.consumer("t", checkpoint="c", follow=False, auto_commit_s=None)
     consumer.open()
     run, calls = client._background.run, 0
 

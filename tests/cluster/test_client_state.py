@@ -15,7 +15,9 @@ def test_client_state_survives_if_the_leader_or_all_nodes_are_killed(
         client.create_topic("orders", replicas=3)
         with client.producer("orders", fencing_token=1) as producer:
             producer.send_many([b"%d" % number for number in range(10)])
-        with client.consumer("orders", checkpoint="billing", follow=False) as consumer:
+        with client.consumer(
+            "orders", checkpoint="billing", follow=False, auto_commit_s=None
+        ) as consumer:
             for _ in range(4):
                 next(consumer)
             assert consumer.commit() == {0: 4}
@@ -38,7 +40,9 @@ def test_client_state_survives_if_the_leader_or_all_nodes_are_killed(
         node.restart()
     with cluster.client() as client:
         assert client.fencing_token("orders", 0) == 2
-        with client.consumer("orders", checkpoint="billing", follow=False) as consumer:
+        with client.consumer(
+            "orders", checkpoint="billing", follow=False, auto_commit_s=None
+        ) as consumer:
             assert [record.offset for record in consumer] == list(range(4, 10))
             consumer.commit()
         assert client.checkpoints("orders") == {"billing": {0: 10}}

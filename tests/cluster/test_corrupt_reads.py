@@ -93,7 +93,7 @@ def single_fetches(cluster, client, topic):
 
 @reader
 def group(cluster, client, topic):
-    with client.consumer(topic, group=f"group-{topic}", follow=False) as records:
+    with client.consumer(topic, group=f"group-{topic}", follow=False, auto_commit_s=5) as records:
         yield from (record.value for record in records)
 
 

@@ -108,7 +108,7 @@ class PythonProgram(Program):
                 self.followed.append(record.value)
 
     async def work_in_group(self):
-        async with self.client.consumer(self.topic, group=self.topic) as member:
+        async with self.client.consumer(self.topic, group=self.topic, auto_commit_s=5) as member:
             async for record in member:
                 self.handled.add(record.value)
 

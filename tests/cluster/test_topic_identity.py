@@ -24,7 +24,7 @@ async def test_clients_distinguish_a_topic_that_was_deleted_and_created_again(
         producer = client.producer("recreated")
         for number in range(6):
             await producer.send(b"old %d" % number)
-        consumer = client.consumer("recreated", checkpoint="c")
+        consumer = client.consumer("recreated", checkpoint="c", auto_commit_s=None)
         assert [(await anext(consumer)).offset for _ in range(6)] == list(range(6))
 
         await admin.delete_topic("recreated")
@@ -36,7 +36,9 @@ async def test_clients_distinguish_a_topic_that_was_deleted_and_created_again(
         with pytest.raises(TopicRecreated):
             await consumer.commit()
         assert await client.checkpoints("recreated") == {}
-        async with client.consumer("recreated", checkpoint="c", follow=False) as successor:
+        async with client.consumer(
+            "recreated", checkpoint="c", follow=False, auto_commit_s=None
+        ) as successor:
             values = [record.value async for record in successor]
         assert values == [b"new %d" % number for number in range(9)]
 

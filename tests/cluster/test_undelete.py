@@ -14,7 +14,7 @@ def test_records_keys_checkpoints_and_positions_come_back():
             for number in range(10):
                 producer.send(b"%d" % number, key=b"k")
         for options in ({"group": "billing"}, {"checkpoint": "audit"}):
-            with client.consumer("orders", **options) as consumer:
+            with client.consumer("orders", auto_commit_s=None, **options) as consumer:
                 for record in consumer:
                     if record.offset == 3:
                         consumer.commit()
@@ -34,7 +34,7 @@ def test_records_keys_checkpoints_and_positions_come_back():
 
         assert client.undelete_topic("orders").id == created.id
         for options in ({"group": "billing"}, {"checkpoint": "audit"}):
-            with client.consumer("orders", **options) as consumer:
+            with client.consumer("orders", auto_commit_s=None, **options) as consumer:
                 assert next(iter(consumer)).value == b"4"
         assert len(list(client.read_key("orders", b"k"))) == 10
 

@@ -37,7 +37,7 @@ def test_both_deliver_the_events_of_a_read(client, tmp_path):
         store.forget("bob")
         store.delete("a")
         of_queue = []
-        with store.queue("q") as queue, store.group_consumer("g") as consumer:
+        with store.queue("q") as queue, store.group_consumer("g", auto_commit_s=5) as consumer:
             of_group = [next(consumer).value for _ in range(4)]
             for _ in range(4):
                 job = queue.get(10)
@@ -78,7 +78,7 @@ def test_a_redriven_event_is_the_same(client):
 
 def test_a_group_can_continue_after_a_record_that_is_no_event(client):
     store = client.event_store("s", types=types)
-    with store.group_consumer("g") as consumer:
+    with store.group_consumer("g", auto_commit_s=5) as consumer:
         client.append_keyed("s", [(b"a", b"junk")])
         store.append("a", Paid(1))
         with pytest.raises(quorumlog.UndecodableValue, match="NotAnEvent"):
@@ -104,7 +104,7 @@ async def test_a_group_without_follow_leaves_later_events_to_the_next_run():
     ):
         await store.append("a", Paid(0))
         for amount in range(2):
-            async with store.group_consumer("g", follow=False) as consumer:
+            async with store.group_consumer("g", follow=False, auto_commit_s=5) as consumer:
                 await store.append("a", Paid(amount + 1))
                 assert [record.value.data async for record in consumer] == [Paid(amount)]
 
@@ -166,7 +166,7 @@ def test_events_without_a_stream_are_delivered_with_their_tags(client, tmp_path)
         store.append(None, NewEvent(Paid(3), subject="bob", tags=["z"]))
         store.forget("bob")
         of_queue = []
-        with store.queue("q") as queue, store.group_consumer("g") as consumer:
+        with store.queue("q") as queue, store.group_consumer("g", auto_commit_s=5) as consumer:
             assert fields([next(consumer).value for _ in expected]) == expected
             for _ in expected:
                 job = queue.get(10)

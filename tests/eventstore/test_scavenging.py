@@ -155,12 +155,12 @@ def test_a_reader_that_continues_later_gets_every_deletion(place, afterwards):
 def test_a_queue_and_a_group_that_continue_later_get_every_deletion(directory):
     store = directory.store
     directory.add("first life")
-    with store.queue("q") as queue, store.group_consumer("g") as consumer:
+    with store.queue("q") as queue, store.group_consumer("g", auto_commit_s=5) as consumer:
         queue.get(10).accept()
         next(consumer)
         consumer.commit()
     delete_twice_and_truncate(directory)
-    with store.queue("q") as queue, store.group_consumer("g") as consumer:
+    with store.queue("q") as queue, store.group_consumer("g", auto_commit_s=5) as consumer:
         of_queue = []
         for _ in range(4):
             job = queue.get(10)

@@ -43,16 +43,20 @@ async def async_client(client):
         yield connected
 
 
-def checkpoint(client, **options):
-    return client.consumer("in", checkpoint="c", follow=False, **options)
+def checkpoint(client, auto_commit_s=5, **options):
+    return client.consumer(
+        "in", checkpoint="c", follow=False, auto_commit_s=auto_commit_s, **options
+    )
 
 
-def several(client, **options):
-    return client.multi_topic_consumer(["in"], checkpoint="c", follow=False, **options)
+def several(client, auto_commit_s=5, **options):
+    return client.multi_topic_consumer(
+        ["in"], checkpoint="c", follow=False, auto_commit_s=auto_commit_s, **options
+    )
 
 
-def group(client, **options):
-    return client.group_consumer("in", "g", follow=False, **options)
+def group(client, auto_commit_s=5, **options):
+    return client.group_consumer("in", "g", follow=False, auto_commit_s=auto_commit_s, **options)
 
 
 def begin_again(client, kind):
@@ -176,8 +180,6 @@ async def test_a_cancelled_or_stopped_service_misses_nothing(client, async_clien
             async for record in consumer:
                 await asyncio.sleep(0)
                 ledger.add(record.offset)
-            if kind is not group:
-                await consumer.commit()  # after the first one, a stop does not commit
             consumer.stop()
 
     for point in await_points(sample=SAMPLE // 2):

@@ -66,7 +66,7 @@ def test_the_remedies_of_errors_are_python_that_works(client, name):
         lambda: client.describe_topic(name),
         lambda: client.producer(name).send(b"1"),
         lambda: values_of(client, name),
-        lambda: next(iter(client.consumer(name, group=name))),
+        lambda: next(iter(client.consumer(name, group=name, auto_commit_s=5))),
         lambda: next(iter(client.queue(name, name))),
         lambda: client.alter_topic(name, partitions=2),
     )
@@ -119,10 +119,10 @@ def test_a_conditional_append_names_the_end(client, name):
 
 def test_a_checkpoint_continues(client, name):
     fill(client, name, [b"a", b"b"])
-    with client.consumer(name, checkpoint="c") as consumer:
+    with client.consumer(name, checkpoint="c", auto_commit_s=None) as consumer:
         assert next(iter(consumer)).value == b"a"
         consumer.commit()
-    assert values_of(client, name, checkpoint="c") == [b"b"]
+    assert values_of(client, name, checkpoint="c", auto_commit_s=None) == [b"b"]
 
 
 def test_a_group_continues(client, name):

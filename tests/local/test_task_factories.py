@@ -34,7 +34,10 @@ async def client(request, tmp_path, caplog):
 @pytest.mark.parametrize("group", [None, "g"])
 async def test_a_consumer_gets_old_and_new_records_of_all_partitions(client, group):
     await fill(client, "t", PARTITIONS, 1)
-    async with client.consumer("t", group=group) as consumer, client.producer("t") as producer:
+    async with (
+        client.consumer("t", group=group, auto_commit_s=None) as consumer,
+        client.producer("t") as producer,
+    ):
         for offset in range(2):
             records = [await anext(consumer) for _ in range(PARTITIONS)]
             places = sorted((each.partition, each.offset) for each in records)

@@ -217,7 +217,7 @@ class TopicRecreation:
         rng = rng_for(self._swarm.seed, f"{name}/latency")
         async with self._client(process, rng, _LAST_TIMEOUT_S) as client:
             while True:
-                consumer = client.consumer(RECREATED_TOPIC, checkpoint=name)
+                consumer = client.consumer(RECREATED_TOPIC, checkpoint=name, auto_commit_s=None)
                 try:
                     if await self._read_one_topic(consumer, rng):
                         return

@@ -82,6 +82,7 @@ class Reader:
         self.events: list[tuple[str, list[int]]] = []
         self.seen: list[tuple[str, int, int]] = []
         callbacks = {f"on_{kind}": self._note(kind) for kind in ("assigned", "revoked", "lost")}
+        options = {"auto_commit_s": 5} | options
         self.consumer = client.group_consumer(topics, "g", **callbacks | options)
 
     def _note(self, kind: str) -> Any:

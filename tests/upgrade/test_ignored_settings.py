@@ -17,8 +17,9 @@ def lock(client):
 
 
 def read_in_group(client):
-    with client.group_consumer(["orders"], "billing") as consumer:
+    with client.group_consumer(["orders"], "billing", auto_commit_s=5) as consumer:
         assert next(consumer).value == b"tea"
+        consumer.commit()
 
 
 def work_in_queue(client):

@@ -114,8 +114,9 @@ async def test_a_group_with_members_survives_a_downgrade_and_the_next_upgrade(tm
         assert [each[0] for each in (await committed(wire)).values()] == [1, 1]
         assert await commit(wire, 0, 2, classic) == Code.NONE
         assert await leave(wire, classic) == Code.NONE
-        async with client.group_consumer("orders", "g") as native:
+        async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
             assert [(it.partition, it.offset) for it in await native.getmany(60)] == [(1, 1)]
+            await native.commit()
             assert (await join(wire)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
 
     async with Node(config), AsyncClient(config.listen) as client, connected(config.kafka) as wire:

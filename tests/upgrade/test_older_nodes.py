@@ -182,7 +182,7 @@ def test_filters_work_with_release_0_2_which_opens_a_directory_with_time_indexes
 def test_a_node_of_release_0_2_serves_a_group_with_a_prefix(tmp_path, monkeypatch):
     monkeypatch.setattr(topic_finder, "SEARCH_S", 0.1)
     with running(tmp_path, RELEASE_0_2) as node, Client(node.listen) as client:
-        with client.group_consumer("in.*", "g", start="latest") as consumer:
+        with client.group_consumer("in.*", "g", start="latest", auto_commit_s=5) as consumer:
             for topic in ("in.a", "in.b", "in.a"):
                 client.create_topic(topic)
                 with client.producer(topic) as producer:

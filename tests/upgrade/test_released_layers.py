@@ -142,7 +142,7 @@ def check_keys_and_tables(client, data):
 
 
 def check_groups(client):
-    with client.consumer("orders", group="billing") as consumer:
+    with client.consumer("orders", group="billing", auto_commit_s=5) as consumer:
         assert next(consumer).value == b"rice"
     assert [each.record.value for each in client.group("workers").dead_letters("jobs")] == [b"dead"]
     with client.producer("jobs") as producer:

@@ -10,10 +10,6 @@ import sys
 import threading
 import warnings
 from types import FrameType
-from typing import Any, Final
-
-_shown_by_file: Final[dict[str, dict[Any, Any]]] = {}
-"""The registries with which ``warnings`` shows a warning once for each line."""
 
 
 def warn_of_loss(message: str, *, may_raise: bool) -> None:
@@ -42,26 +38,6 @@ def warn_of_clear_text(directory: str, remedy: str) -> None:
 def warn_of_argument(message: str) -> None:
     _, level = _entry()
     warnings.warn(message, RuntimeWarning, stacklevel=level + 1)
-
-
-def warn_of_deprecation(message: str, *, is_urgent: bool) -> None:
-    """The warning is only shown even if warnings are errors, so that it neither interrupts a
-    shutdown nor replaces an exception of the program.
-
-    Python's default filters show this category only for ``__main__``, so an urgent warning counts
-    for that module. Another category would escape the filters of released programs.
-    """
-    entry, level = _entry()
-    frame = entry.f_back or entry
-    file, line = frame.f_code.co_filename, frame.f_lineno
-    try:
-        if is_urgent:
-            shown = _shown_by_file.setdefault(file, {})
-            warnings.warn_explicit(message, DeprecationWarning, file, line, "__main__", shown)
-        else:
-            warnings.warn(message, DeprecationWarning, stacklevel=level + 1)
-    except DeprecationWarning as warning:
-        warnings.showwarning(warning, DeprecationWarning, file, line)
 
 
 def is_argument(name: str, value: int) -> bool:

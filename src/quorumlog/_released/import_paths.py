@@ -69,7 +69,6 @@ MOVED: Final = {
     "log.recovery": "log.opening.recovery",
     "node.backup": "backups",
     "node.log_import": "backups.log_import",
-    "client.consuming.handling": "_released.loop_guess",
     "client.routing.older_nodes": "_released.older_nodes",
     "eventstore.aggregates.dynamic_code": "_released.dynamic_code",
     "eventstore.aggregates.retry_check": "_released.retry_check",

@@ -64,6 +64,16 @@ def checked_offset(offset: int, name: str = "offset") -> int:
     return offset
 
 
+def checked_auto_commit(auto_commit_s: object) -> float | None:
+    """Return the interval, or None for None and the default. Raises InvalidArgument."""
+    if auto_commit_s is None or (isinstance(auto_commit_s, str) and auto_commit_s == "default"):
+        return None
+    interval_s: float = seconds("auto_commit_s", auto_commit_s)
+    if not 0.01 <= interval_s <= 3600:
+        raise InvalidArgument(f"auto_commit_s must be 0.01 to 3600, or None, not {interval_s}")
+    return interval_s
+
+
 def count_of(number: int, name: str) -> int:
     """Return ``number`` if it fits into its 32-bit field on the wire; raises InvalidArgument."""
     if not isinstance(number, int) or not 0 <= number < 1 << 32:

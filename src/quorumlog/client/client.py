@@ -22,9 +22,8 @@ from quorumlog._base.ports import Clock
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.system import PathArgument, SystemClock
 from quorumlog._base.scalars import as_bytes
-from quorumlog.client.arguments import checks_arguments, start_message
+from quorumlog.client.arguments import checked_auto_commit, checks_arguments, start_message
 from quorumlog.client.defaults import (
-    DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
     DEFAULT_CONNECT_TIMEOUT_S,
@@ -35,6 +34,7 @@ from quorumlog.client.defaults import (
     DEFAULT_REQUEST_TIMEOUT_S,
     DEFAULT_RETRY_TIMEOUT_S,
     DEFAULT_TTL_S,
+    GROUP_COMMIT_S,
 )
 from quorumlog.client.metrics import ClientMetrics, recorder_of
 from quorumlog.client.models import OffsetRange, RecordMetadata
@@ -581,7 +581,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-        auto_commit_s: Literal["default"] | None = "default",
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "lazy.Consumer[V]": ...
 
     @overload
@@ -649,12 +649,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            group: share the partitions with the other consumers of this group, and commit
-                automatically. :meth:`group_consumer` has the further options of groups. A group
+            group: share the partitions with the other consumers of this group, which stores the
+                positions. :meth:`group_consumer` has the further options of groups. A group
                 takes no filters, ``partitions``, ``checkpoint`` or ``start`` by partition.
-            auto_commit_s: None: only ``commit`` stores positions. A number is the commit interval
-                of a group. By default a group commits every 5 s, and a checkpoint when it is
-                closed after ``stop``.
+            auto_commit_s: how a loop over a group or a checkpoint commits. Without it, only
+                ``work`` can read, and any other read raises ``InvalidArgument``. None: the program
+                calls ``commit``. A number: Kafka's rule, by which a record counts as finished once
+                the program asks for more, and is committed at this interval.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
         from quorumlog.client.consuming.wakeup import Wakeup
@@ -669,9 +670,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 group,
                 start=start,
                 follow=follow and end is None,
-                auto_commit_s=DEFAULT_AUTO_COMMIT_S
-                if auto_commit_s == "default"
-                else auto_commit_s,
+                auto_commit_s=auto_commit_s,
                 max_bytes=max_bytes,
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
@@ -693,7 +692,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec,
             fencing_token,
             read_filter,
-            _commits_at_stop(auto_commit_s),
+            auto_commit_s,
         )
         return self._consume(topic, partitions, start, options, Wakeup(max_bytes, prefetch_bytes))
 
@@ -704,7 +703,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         *,
         start: Start = "earliest",
         follow: bool = True,
-        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        auto_commit_s: float | Literal["default"] | None = "default",
         on_assigned: "lazy.Callback | None" = None,
         on_revoked: "lazy.Callback | None" = None,
         on_lost: "lazy.Callback | None" = None,
@@ -730,8 +729,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             start: where the group begins in a topic that it has never read.
             follow: wait for new records. Otherwise the iteration ends when the group has read the
                 records that exist when this consumer is opened.
-            auto_commit_s: commit the processed records at this interval, before a partition moves,
-                and at the end. None: the program calls ``commit``, or uses transactions.
             on_assigned: is called with new partitions, before their first record.
             on_revoked: is called with partitions before they move to another member, and at the
                 end. It may take its time, and commit.
@@ -741,7 +738,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 ``rejoin_s`` for the next member with this name.
             retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
                 group cannot be rejoined, for this long.
-            max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
+            auto_commit_s, max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
         from quorumlog.client.consuming.reader import ReaderOptions
@@ -755,9 +752,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         plain: ConsumerOptions[V] = ConsumerOptions(
             True, max_bytes, prefetch_bytes, retry_timeout_s
         )
+        may_loop = auto_commit_s != "default"
         options = MemberOptions(
             start,
-            auto_commit_s,
+            checked_auto_commit(auto_commit_s) if may_loop else GROUP_COMMIT_S,
             checked_ttl(ttl_s),
             None if instance is None else checked_name("instance", instance),
             0 if instance is None else delay_ms("rejoin_s", rejoin_s),
@@ -770,6 +768,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 group=group,
             ),
             follow,
+            may_loop=may_loop,
             has_on_revoked=on_revoked is not None,
             topic=topics if isinstance(topics, str) and not topics.endswith("*") else "",
         )
@@ -845,7 +844,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
-        auto_commit_s: Literal["default"] | None = "default",
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "lazy.MultiTopicConsumer[V]": ...
 
     @overload
@@ -913,9 +912,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 group,
                 start=_start_of_group(start, end, read_filter, (checkpoint, fencing_token)),
                 follow=follow and end is None,
-                auto_commit_s=DEFAULT_AUTO_COMMIT_S
-                if auto_commit_s == "default"
-                else auto_commit_s,
+                auto_commit_s=auto_commit_s,
                 max_bytes=max_bytes,
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
@@ -932,7 +929,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec=codec,
             fencing_token=fencing_token,
             read_filter=read_filter,
-            commits_at_stop=_commits_at_stop(auto_commit_s),
+            auto_commit_s=auto_commit_s,
         )
         calls = self._reader_services.leader_calls
         consumer = MultiTopicConsumer(
@@ -1135,13 +1132,3 @@ def _start_of_group(
             "other end than 'latest'"
         )
     return start
-
-
-def _commits_at_stop(auto_commit_s: object) -> bool:
-    """What ``auto_commit_s`` means for a consumer without a group."""
-    if auto_commit_s not in (None, "default"):
-        raise InvalidArgument(
-            f"auto_commit_s={auto_commit_s!r} needs a group: with a checkpoint, pass None and call "
-            "`commit(record)`"
-        )
-    return auto_commit_s is not None

@@ -18,7 +18,8 @@ DEFAULT_FETCH_BYTES: Final = 1024 * 1024
 DEFAULT_PREFETCH_BYTES: Final = 48 * 1024 * 1024
 DEFAULT_RETRY_TIMEOUT_S: Final = 120.0
 
-DEFAULT_AUTO_COMMIT_S: Final = 5.0
+GROUP_COMMIT_S: Final = 5.0
+"""``work`` commits a group at this interval, unless the program passes ``auto_commit_s``."""
 DEFAULT_REJOIN_S: Final = 60.0
 
 DEFAULT_TTL_S: Final = 10.0

@@ -41,7 +41,7 @@ def test_consumers_pause(call, group):
             (record,) = await getattr(consumer, call)(10)
             return record.offset
 
-        async with client.consumer("in", group=group, max_bytes=1) as consumer:
+        async with client.consumer("in", group=group, max_bytes=1, auto_commit_s=None) as consumer:
             await check_pauses(take)
 
     test()

@@ -77,7 +77,7 @@ def test_a_read_without_an_end_is_refused(consumer_of):
 
 
 def test_a_stream_begins_at_the_position_and_is_committed_at_its_end(consumer_of, small_chunks):
-    consumer = consumer_of(*NUMBERS, checkpoint="c")
+    consumer = consumer_of(*NUMBERS, checkpoint="c", auto_commit_s=None)
     next(consumer)
     unfinished = consumer.to_arrow(json=True)
     assert unfinished.read_next_batch()["n"][0].as_py() == 1
@@ -107,7 +107,9 @@ async def test_asyncio_gets_record_batches_of_several_topics(small_chunks):
             await client.create_topic(topic)
             async with client.producer(topic) as producer:
                 await producer.send_many(batch)
-        consumer = client.multi_topic_consumer(["a", "b"], follow=False, checkpoint="c")
+        consumer = client.multi_topic_consumer(
+            ["a", "b"], follow=False, checkpoint="c", auto_commit_s=None
+        )
         table = pa.Table.from_batches([each async for each in consumer.to_arrow(json=True)])
         assert table.sort_by("n")["topic"].to_pylist() == list("aaaaabbbbb")
         assert await consumer.commit() == {"a": {0: 5}, "b": {0: 5}}

@@ -35,7 +35,7 @@ def reader(client, kind="group", **options):
 
 
 async def rest(client, kind="group"):
-    async with reader(client, kind) as consumer:
+    async with reader(client, kind, auto_commit_s=5 if kind == "group" else None) as consumer:
         return [record.value async for record in consumer]
 
 
@@ -242,7 +242,7 @@ async def test_an_error_caught_from_flush_fails_no_commit(cluster, client, kind)
         with pytest.raises(StaleFencingToken):
             await producer.flush()
 
-    async with reader(client, kind) as consumer:
+    async with reader(client, kind, auto_commit_s=None) as consumer:
         await handle(await anext(consumer))
         assert await consumer.commit()
         await consumer.work(handle)

@@ -26,10 +26,12 @@ async def test_a_producer_a_consumer_and_a_worker_need_only_their_shortcuts(secu
         with pytest.raises(PermissionDenied, match="shop may not read topic:orders"):
             await shop.fetch("orders", 0, 0)
     async with client_of(secured, *Rule.consumer("billing", "orders", "billing*")) as billing:
-        async with billing.group_consumer("orders", group="billing") as consumer:
+        async with billing.group_consumer("orders", group="billing", auto_commit_s=5) as consumer:
             assert (await anext(consumer)).value == b"one"
             await consumer.commit()
-        async with billing.consumer("orders", checkpoint="billing-report") as reader:
+        async with billing.consumer(
+            "orders", checkpoint="billing-report", auto_commit_s=None
+        ) as reader:
             assert (await anext(reader)).value == b"one"
             await reader.commit()
         assert (await billing.group("billing").describe()).partitions[0].position == 1
@@ -191,9 +193,9 @@ async def test_a_prefix_selects_the_topics_that_may_be_read(secured, operator, m
     writing, reading = (Rule(kind, each, f"topic:{kind}.b") for each in ("write", "read"))
     async with client_of(secured, *Rule.consumer(kind, f"{kind}.a", kind), writing) as client:
         if kind == "group":
-            consumer = client.group_consumer("group.*", kind)
+            consumer = client.group_consumer("group.*", kind, auto_commit_s=5)
         else:
-            consumer = client.multi_topic_consumer(["plain.*"], checkpoint=kind)
+            consumer = client.multi_topic_consumer(["plain.*"], checkpoint=kind, auto_commit_s=None)
             with pytest.raises(PermissionDenied, match="group:other"):
                 await client.multi_topic_consumer(["plain.*"], checkpoint="other").commit()
         assert (await anext(consumer)).topic == f"{kind}.a"

@@ -70,7 +70,10 @@ async def test_no_call_fails_and_no_record_is_repeated(secured, operator, tmp_pa
             readers = [
                 tasks.create_task(consume(client.consumer("rotating"), received["plain"])),
                 tasks.create_task(
-                    consume(client.group_consumer("rotating", "rotating"), received["group"])
+                    consume(
+                        client.group_consumer("rotating", "rotating", auto_commit_s=5),
+                        received["group"],
+                    )
                 ),
             ]
             for _ in range(4):

@@ -114,13 +114,17 @@ async def test_topics_share_the_budget_and_short_runs_get_to_each(held):
     for topic in topics:
         backlog(cluster.add_topic(topic, 4))
     async with client_of(cluster) as client:
-        async with client.multi_topic_consumer(topics, checkpoint="c", **SIZES) as consumer:
+        async with client.multi_topic_consumer(
+            topics, checkpoint="c", auto_commit_s=None, **SIZES
+        ) as consumer:
             await consumer.commit()
             await read_slowly(consumer, held, 12)
         cluster.held_s = 0.02  # the first topic fills the budget before the next one is open
         firsts = set()
         for _ in range(12):
-            async with client.multi_topic_consumer(topics, checkpoint="c", **SIZES) as consumer:
+            async with client.multi_topic_consumer(
+                topics, checkpoint="c", auto_commit_s=None, **SIZES
+            ) as consumer:
                 firsts.add((await anext(consumer)).topic)
         assert firsts == set(topics)
 
@@ -133,7 +137,7 @@ def test_paused_partitions_leave_room_for_the_others(held, group):
         topic = ("in",) if group else ()
         async with (
             client.producer("in") as producer,
-            client.consumer("in", group=group, **SIZES) as it,
+            client.consumer("in", group=group, auto_commit_s=None, **SIZES) as it,
         ):
             assert not await it.getmany(5)
             for partition in range(8):

@@ -30,20 +30,24 @@ async def test_a_consumer_continues_from_its_checkpoint() -> None:
         async with client.producer("t") as producer:
             for number in range(6):
                 await producer.send(b"%d" % number, partition=number % 2)
-        async with client.consumer("t", checkpoint="billing") as consumer:
+        async with client.consumer("t", checkpoint="billing", auto_commit_s=None) as consumer:
             read = [(await anext(consumer)).value for _ in range(2)]
             committed = await consumer.commit()
             assert sum(committed.values()) == 2
             assert await consumer.commit() == {}
         assert await client.checkpoints("t") == {"billing": {0: 2, 1: 0}}
-        async with client.consumer("t", checkpoint="billing", follow=False) as consumer:
+        async with client.consumer(
+            "t", checkpoint="billing", follow=False, auto_commit_s=None
+        ) as consumer:
             read += [record.value async for record in consumer]
             await consumer.commit()
             assert sorted(value for value in read if value) == [b"%d" % n for n in range(6)]
             await consumer.seek(0, 1)
             assert await consumer.commit() == {0: 3}
             assert await consumer.commit(rewind=True) == {0: 1}
-        other = client.consumer("t", checkpoint="mail", start="latest", follow=False)
+        other = client.consumer(
+            "t", checkpoint="mail", start="latest", follow=False, auto_commit_s=None
+        )
         async with other:
             assert [record async for record in other] == []
         await client.forget_checkpoint("t", "billing")
@@ -61,7 +65,7 @@ async def test_a_consumer_can_seek_if_the_records_at_its_checkpoint_were_deleted
         await client.commit_checkpoint("t", "billing", {0: 1, 1: 2, 2: 3})
         for partition in (0, 1):
             await client.delete_before("t", partition, 5)
-        consumer = client.consumer("t", checkpoint="billing", follow=False)
+        consumer = client.consumer("t", checkpoint="billing", follow=False, auto_commit_s=None)
         offsets: dict[int, list[int]] = {0: [], 1: [], 2: []}
         overtaken = []
         while True:
@@ -117,7 +121,7 @@ async def test_a_consumer_that_failed_to_open_raises_the_error_again() -> None:
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
             await producer.send(b"a")
-        consumer = client.consumer("t", checkpoint="billing", follow=False)
+        consumer = client.consumer("t", checkpoint="billing", follow=False, auto_commit_s=None)
         cluster.elect(partition, None)
         for _ in range(2):
             with pytest.raises(Unavailable):
@@ -226,8 +230,8 @@ def test_the_synchronous_client_passes_fencing_tokens() -> None:
         with pytest.raises(StaleFencingToken):
             client.commit_checkpoint("t", "a", {0: 1}, fencing_token=1)
         for consumer in (
-            client.consumer("t", checkpoint="a", fencing_token=1),
-            client.multi_topic_consumer(["t"], checkpoint="a", fencing_token=1),
+            client.consumer("t", checkpoint="a", fencing_token=1, auto_commit_s=None),
+            client.multi_topic_consumer(["t"], checkpoint="a", fencing_token=1, auto_commit_s=None),
         ):
             with consumer, pytest.raises(StaleFencingToken):
                 consumer.commit()

@@ -43,7 +43,9 @@ async def test_a_consumer_returns_what_a_list_has(seed: int) -> None:
     sizes = {name: rng.choice((1, 300, 9000)) for name in ("max_bytes", "prefetch_bytes")}
     async with (
         client_of(cluster) as client,
-        client.consumer("t", start=at, checkpoint="c", **options, **sizes) as consumer,
+        client.consumer(
+            "t", start=at, checkpoint="c", auto_commit_s=None, **options, **sizes
+        ) as consumer,
     ):
         while True:
             expected = [offset for offset in kept if at <= offset < end]
@@ -98,7 +100,7 @@ async def test_a_following_consumer_commits_the_end_after_the_last_record() -> N
     with_records(cluster, topic="b")
     async with (
         client_of(cluster) as client,
-        client.multi_topic_consumer(["a", "b"], checkpoint="c") as consumer,
+        client.multi_topic_consumer(["a", "b"], checkpoint="c", auto_commit_s=None) as consumer,
     ):
         await asyncio.sleep(1)
         assert (await anext(consumer)).offset == 3
@@ -109,7 +111,7 @@ def test_a_synchronous_consumer_passes_removed_offsets() -> None:
     cluster = HookedCluster(nodes=1)
     with_records(cluster, 3, 5, 52)
     with Client(*cluster.addresses, connector=cluster) as client:
-        with client.consumer("t", follow=False, checkpoint="c") as consumer:
+        with client.consumer("t", follow=False, checkpoint="c", auto_commit_s=None) as consumer:
             assert (next(consumer).offset, consumer.position(0)) == (3, 5)
             assert [record.offset for record in consumer] == [5, 52]
             assert consumer.commit() == {0: 100}

@@ -60,6 +60,7 @@ class Case:
         self.everything = [(each, at) for each in self.partitions for at in range(RECORDS)]
         self.client, self._stack = client, stack
         self._options = {"group" if self.is_group else "checkpoint": self.topic}
+        self._options["auto_commit_s"] = 5 if self.is_group else None
         if kind == "partition":
             self._options["partitions"] = [0]
         admin.create_topic(self.topic, partitions=2)
@@ -294,7 +295,7 @@ def test_a_member_cannot_seek_in_the_partition_of_another(case):
 def test_no_call_takes_partitions_behind_the_back_of_on_assigned(case):
     told = []
     consumer = case.client.group_consumer(
-        case.topic, case.topic, follow=False, on_assigned=told.extend
+        case.topic, case.topic, follow=False, on_assigned=told.extend, auto_commit_s=5
     )
     assert consumer.end_offsets() == {0: RECORDS, 1: RECORDS}
     with pytest.raises(InvalidArgument, match="callbacks"):
@@ -372,7 +373,7 @@ def test_a_stream_after_an_abort_begins_at_the_committed_offset(client):
 
 @pytest.mark.parametrize("read", [streamed_offsets, lambda member: [it.offset for it in member]])
 def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client, read):
-    with client.consumer("t", group="g", follow=False) as consumer:
+    with client.consumer("t", group="g", follow=False, auto_commit_s=5) as consumer:
         stream = ArrowStream(consumer._source, False, None)
         assert consumer._background.run(stream.take())
         consumer._background.call(lambda: consumer._member.leave("the test"))
@@ -384,9 +385,9 @@ def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client, r
 
 def test_polars_still_iterates_over_a_member_which_then_commits(client):
     polars = pytest.importorskip("polars")
-    with client.consumer("t", group="g", follow=False) as consumer:
+    with client.consumer("t", group="g", follow=False, auto_commit_s=5) as consumer:
         assert polars.DataFrame(consumer)["topic"].to_list() == ["t"] * 20
-    with client.consumer("t", group="g", follow=False) as consumer:
+    with client.consumer("t", group="g", follow=False, auto_commit_s=5) as consumer:
         assert list(consumer) == []
 
 

@@ -41,7 +41,10 @@ async def test_followers_get_only_their_records_and_commit_after_the_others():
     for method in "Consume", "Tail":
         cluster.intercept(method, after=lambda _, each: sent.append(each.SerializeToString()))
     async with client_of(cluster) as client:
-        a, b = (client.consumer("t", contains=each, checkpoint=each) for each in "ab")
+        a, b = (
+            client.consumer("t", contains=each, checkpoint=each, auto_commit_s=None)
+            for each in "ab"
+        )
         async with a, b:
             for offset, value in enumerate([b"other", b"other", b"a", b"b", b"other"]):
                 if offset == 3:

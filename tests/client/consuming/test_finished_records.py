@@ -1,17 +1,15 @@
 """``commit(record)``, and what a consumer commits without being told."""
 
 import asyncio
-import marshal
-import warnings
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import islice
 
 import pytest
-import yaml
 
 import quorumlog
-from quorumlog import JSON, AssignmentLost, InvalidArgument, StaleFencingToken
+from quorumlog import AssignmentLost, InvalidArgument, StaleFencingToken
 from quorumlog.eventstore import NewEvent
 from support.coordinators import on_nodes
 from support.group_members import Reader, fill, positions, send
@@ -55,7 +53,7 @@ def in_thread(function, *arguments):
 
 @KINDS
 def test_a_commit_moves_forward_to_the_named_records_and_no_further(client, kind):
-    with kind(client) as consumer:
+    with kind(client, auto_commit_s=3600) as consumer:
         batch, rest = consumer.next_batch(), list(islice(consumer, 5))
         first = batch.records()[0]
         for finished, offset in (([], 0), (first, 1), (batch, 5), (rest[2::-1], 8), (first, 8)):
@@ -80,7 +78,7 @@ def test_a_commit_takes_only_records_that_the_consumer_has_reached(client, kind)
 def test_a_group_of_an_event_store_commits_a_record(client):
     with client.event_store("events") as store:
         store.append("order-1", NewEvent({}, "placed"), NewEvent({}, "paid"))
-        with store.group_consumer("g") as consumer:
+        with store.group_consumer("g", auto_commit_s=None) as consumer:
             first, _ = islice(consumer, 2)
             consumer.commit(first)
     assert committed(client) == first.offset + 1
@@ -89,7 +87,7 @@ def test_a_group_of_an_event_store_commits_a_record(client):
 @on_nodes(1)
 async def test_the_other_partitions_of_a_new_checkpoint_keep_their_start(cluster, client):
     await fill(client, "in", 2, 3)
-    async with checkpoint(client, start="latest") as consumer:
+    async with checkpoint(client, start="latest", auto_commit_s=None) as consumer:
         await send(client, "in", [b"new"])
         assert await consumer.commit(await anext(consumer)) == {0: 4, 1: 3}
 
@@ -121,7 +119,9 @@ async def test_records_of_revoked_or_lost_partitions_are_not_committed(cluster, 
 
 
 @KINDS
-@pytest.mark.parametrize(("options", "offset"), [({}, 4), ({"auto_commit_s": None}, 0)])
+@pytest.mark.parametrize(
+    ("options", "offset"), [({"auto_commit_s": 5}, 4), ({"auto_commit_s": None}, 0)]
+)
 def test_other_threads_stop_and_close_a_consumer(client, kind, options, offset):
     consumer = kind(client, **options)
     for record in consumer:
@@ -131,31 +131,9 @@ def test_other_threads_stop_and_close_a_consumer(client, kind, options, offset):
     assert committed(client) == offset
 
 
-@pytest.mark.parametrize("kind", [checkpoint, topics])
-@pytest.mark.parametrize("is_closed_by_reader", [True, False])
-@pytest.mark.filterwarnings("ignore:the records since")
-async def test_a_stop_adds_nothing_to_the_commits_of_a_program(client, kind, is_closed_by_reader):
-    async def serve():
-        async for record in consumer:
-            if record.offset == 4:
-                await consumer.commit()
-            if record.offset == 9:
-                has_all.set()
-        if is_closed_by_reader:
-            await consumer.close()
-
-    has_all = asyncio.Event()
-    async with quorumlog.connect_async("memory:finished") as own, kind(own) as consumer:
-        serving = asyncio.create_task(serve())
-        await has_all.wait()
-        consumer.stop()
-        await serving
-    assert committed(client) == 5
-
-
 @pytest.mark.parametrize("view", [lambda it: it, lambda it: it.records(), lambda it: it.values()])
 def test_a_batch_that_was_left_early_is_delivered_again(client, view):
-    with group(client) as consumer:
+    with group(client, auto_commit_s=5) as consumer:
         consumer.next_batch()
         for _ in view(consumer.next_batch()):
             break
@@ -163,7 +141,9 @@ def test_a_batch_that_was_left_early_is_delivered_again(client, view):
 
 
 def test_a_poll_that_was_left_early_is_delivered_again(client):
-    with client.group_consumer("in", "g", on_revoked=lambda _: consumer.commit()) as consumer:
+    with client.group_consumer(
+        "in", "g", auto_commit_s=5, on_revoked=lambda _: consumer.commit()
+    ) as consumer:
         consumer.getmany(10, 2)
         for _ in consumer.getmany(10):
             break
@@ -172,7 +152,9 @@ def test_a_poll_that_was_left_early_is_delivered_again(client):
 
 def test_a_close_after_an_exception_calls_on_revoked_before_it_commits(client):
     seen = []
-    consumer = client.group_consumer("in", "g", on_revoked=lambda _: seen.append(committed(client)))
+    consumer = client.group_consumer(
+        "in", "g", auto_commit_s=5, on_revoked=lambda _: seen.append(committed(client))
+    )
     with suppress(SystemExit), closing(consumer):
         list(islice(consumer, 4))
         raise SystemExit
@@ -201,66 +183,6 @@ def test_no_close_commits_unless_on_revoked_has_returned(client, end):
 
 
 @KINDS
-@pytest.mark.parametrize("action", ["always", "error"])
-@pytest.mark.parametrize("ending", ["break", "stop", "commit"])
-def test_only_a_guess_warns_and_the_commit_is_made(client, kind, action, ending):
-    with warnings.catch_warnings(record=True, action=action) as caught, kind(client) as consumer:
-        for record in consumer:
-            consumer.stop()
-            if ending == "commit":
-                consumer.commit(record)
-            if ending != "stop":
-                break
-    expected = [(DeprecationWarning, __file__)] if ending == "break" else []
-    assert [(each.category, each.filename) for each in caught] == expected
-    assert committed(client) == 1
-
-
-@KINDS
-@pytest.mark.parametrize(("codec", "value"), [(None, b"1"), (JSON, 1)])
-def test_serializers_accept_values_and_empty_polls(client, kind, codec, value):
-    with kind(client, codec=codec) as consumer:
-        values = consumer.next_batch().values()
-        assert yaml.safe_load(yaml.safe_dump(values)) == [value] * 5
-        assert marshal.dumps(values)
-        consumer.next_batch()
-        assert yaml.safe_dump(consumer.getmany()) == "[]\n"
-
-
-@pytest.mark.parametrize(("is_stopped", "position"), [(False, 5), (True, 0)])
-def test_the_end_of_a_block_finishes_the_values_of_its_only_batch(client, is_stopped, position):
-    with group(client) as consumer:
-        consumer.next_batch().values()
-        if is_stopped:
-            consumer.stop()
-    assert committed(client) == position
-
-
-async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client):
-    async with quorumlog.connect_async("memory:finished") as own, group(own) as consumer:
-        (await consumer.next_batch()).values()
-    assert committed(client) == 5
-
-
-def test_a_bare_close_after_unseen_values_warns_and_commits_the_batch(client):
-    consumer = group(client)
-    b"".join(consumer.next_batch().values())
-    with pytest.warns(DeprecationWarning, match="has skipped are lost"):
-        consumer.close()
-    assert committed(client) == 5
-
-
-def test_a_batch_whose_values_the_loop_has_not_taken_is_delivered_again(client):
-    with group(client) as consumer:
-        for batch in consumer.batches():
-            if batch.start:
-                break
-            for value in batch.values():
-                repr(value)
-    assert committed(client) == 5
-
-
-@KINDS
 def test_a_named_record_is_not_committed_if_only_a_callback_got_its_failure(client, kind):
     client.create_topic("out")
     client.fence("out", 0, 2)
@@ -280,22 +202,221 @@ def test_a_named_record_is_not_committed_if_only_a_callback_got_its_failure(clie
     assert committed(client) == 2
 
 
-def test_a_failed_loop_over_the_first_values_is_not_committed(client):
-    with closing(group(client)) as consumer, suppress(KeyError):
-        for _ in consumer.next_batch().values():
-            raise KeyError
-    assert committed(client) == 0
-
-
 @KINDS
 def test_getmany_returns_at_most_max_records(client, kind):
-    with kind(client) as consumer:
+    with kind(client, auto_commit_s=None) as consumer:
         for offsets in ([0, 1], [2, 3]):
             assert [each.offset for each in consumer.getmany(10, max_records=2)] == offsets
         with pytest.raises(InvalidArgument, match="max_records"):
             consumer.getmany(max_records=0)
 
 
-def test_a_commit_interval_needs_a_group(client):
-    with pytest.raises(InvalidArgument, match="needs a group"):
-        checkpoint(client, auto_commit_s=1)
+def test_a_commit_interval_needs_a_group_or_a_checkpoint(client):
+    with pytest.raises(InvalidArgument, match="nothing to commit to"):
+        client.consumer("in", auto_commit_s=1)
+
+
+@KINDS
+@pytest.mark.parametrize("wrong", [0, 3601, "1", float("nan")])
+def test_an_invalid_commit_interval_is_refused(client, kind, wrong):
+    with pytest.raises(InvalidArgument, match="auto_commit_s"):
+        kind(client, auto_commit_s=wrong)
+
+
+# -- a loop has to choose ----------------------------------------------------------------------
+
+BOTH_WAYS = r"consumer.work\(handler\).*auto_commit_s=None.*consumer.commit\(record\)"
+
+
+def member(client, **options):
+    return client.group_consumer(["in"], "g", **options)
+
+
+def member_of_topics(client, **options):
+    return client.multi_topic_consumer(["in*"], group="g", **options)
+
+
+ALL_KINDS = pytest.mark.parametrize("kind", [group, checkpoint, topics, member, member_of_topics])
+
+
+@ALL_KINDS
+def test_every_read_is_refused_until_the_program_has_chosen(client, kind):
+    reads = (
+        list,
+        next,
+        lambda it: it.getmany(),
+        lambda it: it.next_batch(),
+        lambda it: next(it.batches()),
+        lambda it: it.to_arrow(),
+    )
+    handled = []
+    with kind(client, follow=False) as consumer:
+        for read in reads:
+            with pytest.raises(InvalidArgument, match=BOTH_WAYS):
+                read(consumer)
+        assert committed(client) == 0
+        consumer.work(lambda record: handled.append(record.offset))
+    assert (handled, committed(client)) == (list(range(10)), 10)
+
+
+@ALL_KINDS
+async def test_every_read_of_asyncio_is_refused_too(client, kind):
+    reads = (
+        lambda it: anext(aiter(it)),
+        lambda it: it.getmany(),
+        lambda it: it.next_batch(),
+        lambda it: anext(it.batches()),
+        lambda it: anext(it.to_arrow()),
+    )
+    async with (
+        quorumlog.connect_async("memory:finished") as own,
+        kind(own, follow=False) as consumer,
+    ):
+        for read in reads:
+            with pytest.raises(InvalidArgument, match=BOTH_WAYS):
+                await read(consumer)
+    assert committed(client) == 0
+
+
+def test_a_loop_over_a_group_of_an_event_store_is_refused(client):
+    with client.event_store("events") as store, store.group_consumer("g") as consumer:
+        store.append("order-1", NewEvent({}, "placed"))
+        with pytest.raises(InvalidArgument, match=BOTH_WAYS):
+            next(consumer)
+
+
+@KINDS
+def test_a_loop_is_refused_after_work_has_fetched_records(client, kind):
+    with kind(client) as consumer:
+        with pytest.raises(ConnectionError):
+            consumer.work(handle)
+        with pytest.raises(InvalidArgument, match=BOTH_WAYS):
+            next(consumer)
+    assert committed(client) == FINISHED
+
+
+def test_a_seek_alone_commits_nothing(client):
+    with group(client) as consumer:
+        consumer.seek(0, "latest")
+    assert committed(client) == 0
+
+
+FINISHED = 4
+"""The number of records before the first one that fails."""
+
+
+def handle(record):
+    if record.offset >= FINISHED:
+        raise ConnectionError
+
+
+def work_fails(consumer):
+    consumer.work(handle)
+
+
+def work_fails_in_a_batch(consumer):
+    consumer.work(lambda records: [*map(handle, records)], batch_size=1)
+
+
+def work_gets_a_signal(consumer):
+    def handler(record):
+        if record.offset == FINISHED - 1:
+            signal.raise_signal(signal.SIGINT)
+
+    previous = signal.signal(signal.SIGINT, lambda *_: consumer.stop())
+    try:
+        consumer.work(handler)
+    finally:
+        signal.signal(signal.SIGINT, previous)
+
+
+@KINDS
+@pytest.mark.parametrize("program", [work_fails, work_fails_in_a_batch, work_gets_a_signal])
+def test_work_commits_exactly_the_finished_records(client, kind, program):
+    with kind(client) as consumer, suppress(ConnectionError):
+        program(consumer)
+    assert committed(client) == FINISHED
+
+
+def loop_over_a_list(consumer):
+    for record in list(consumer):
+        handle(record)
+        consumer.commit(record)
+
+
+def loop_stops_with_a_buffered_record(consumer):
+    for record in consumer:
+        if record.offset >= FINISHED:
+            consumer.stop()
+        else:
+            consumer.commit(record)
+
+
+def loop_polls(consumer):
+    while True:
+        records = consumer.getmany(10, 2)
+        for record in records:
+            handle(record)
+        consumer.commit(records)
+
+
+@KINDS
+@pytest.mark.parametrize("loop", [loop_over_a_list, loop_stops_with_a_buffered_record, loop_polls])
+def test_a_loop_commits_exactly_what_it_names(client, kind, loop):
+    with kind(client, auto_commit_s=None, follow=False) as consumer, suppress(ConnectionError):
+        loop(consumer)
+    assert committed(client) == FINISHED
+
+
+def test_a_loop_commits_its_buffer_when_its_partitions_are_revoked(client):
+    buffer = []
+    consumer = member(client, auto_commit_s=None, on_revoked=lambda _: consumer.commit(buffer))
+    with consumer:
+        for record in consumer:
+            if record.offset >= FINISHED:
+                break
+            buffer.append(record)
+    assert committed(client) == FINISHED
+
+
+# -- automatic commits of a checkpoint ---------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", [checkpoint, topics])
+@on_nodes(1)
+async def test_a_checkpoint_commits_what_the_program_has_read_past(cluster, client, kind):
+    await fill(client, "in", 1, 5)
+    async with kind(client, auto_commit_s=0.1) as consumer:
+        for position in range(3):
+            record = await anext(consumer)
+            await asyncio.sleep(0.3)
+            assert await client.checkpoints("in") == {"c": {0: position}}
+        await consumer.commit(record)
+        await consumer.getmany(1)
+        await consumer.getmany(1)
+    assert await client.checkpoints("in") == {"c": {0: 3}}
+
+
+@pytest.mark.parametrize("kind", [checkpoint, topics])
+@on_nodes(1)
+async def test_no_automatic_commit_of_a_checkpoint_passes_a_lost_output(cluster, client, kind):
+    await fill(client, "in", 1, 3)
+    await client.create_topic("out")
+    await client.fence("out", 0, 2)
+    producer = client.producer("out", fencing_token=1)
+    consumer = kind(client, auto_commit_s=0.1)
+    await producer.produce((await anext(consumer)).value)
+    await consumer.getmany(1)
+    with pytest.raises(StaleFencingToken):
+        await consumer.getmany(5)
+    with pytest.raises(StaleFencingToken):
+        await consumer.close()
+    producer.abort()
+    assert (await client.checkpoints("in")).get("c", {0: 0}) == {0: 0}
+
+
+@KINDS
+def test_an_arrow_stream_ends_automatic_commits(client, kind):
+    with kind(client, auto_commit_s=0.01, follow=False) as consumer:
+        assert consumer.to_arrow().read_all().num_rows == 10
+    assert committed(client) == 0

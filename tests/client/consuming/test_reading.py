@@ -33,7 +33,9 @@ async def test_a_consumer_stops_before_its_end(end: object, expected: int, follo
     filled(cluster.add_topic("t")[0])
     async with (
         client_of(cluster) as client,
-        client.consumer("t", end=end, follow=follow, checkpoint="c") as consumer,
+        client.consumer(
+            "t", end=end, follow=follow, checkpoint="c", auto_commit_s=None
+        ) as consumer,
     ):
         values = [record.value async for record in consumer]
         assert consumer.position(0) == expected
@@ -139,7 +141,7 @@ async def test_a_multi_topic_consumer_reads_and_commits_all_topics(monkeypatch) 
     cluster.add_topic("c")
     async with client_of(cluster) as client:
         async with client.multi_topic_consumer(
-            ["a", "b", "c"], follow=False, checkpoint="w"
+            ["a", "b", "c"], follow=False, checkpoint="w", auto_commit_s=None
         ) as consumer:
             assert consumer.partitions == {"a": (0, 1), "b": (0,), "c": (0,)}
             batches = [await consumer.next_batch() for _ in range(4)]
@@ -169,7 +171,9 @@ async def test_a_checkpoint_with_deleted_records_is_an_error_with_topic_and_part
     async with client_of(cluster) as client:
         await client.commit_checkpoint("b", "w", {0: 5})
         await client.delete_before("b", 0, 50)
-        consumer = client.multi_topic_consumer(["a", "b"], checkpoint="w", follow=False)
+        consumer = client.multi_topic_consumer(
+            ["a", "b"], checkpoint="w", follow=False, auto_commit_s=None
+        )
         with pytest.raises(OffsetOutOfRange) as failure:
             await anext(consumer)
         assert (failure.value.topic, failure.value.partition) == ("b", 0)
@@ -186,7 +190,7 @@ def test_a_synchronous_client_reads_several_topics() -> None:
             with client.producer(topic, codec=JSON) as producer:
                 producer.send_many([{"topic": topic, "number": number} for number in range(5)])
         with client.multi_topic_consumer(
-            ["a", "b"], end="latest", checkpoint="w", codec=JSON
+            ["a", "b"], end="latest", checkpoint="w", codec=JSON, auto_commit_s=None
         ) as consumer:
             first = next(consumer)
             assert first.value == {"topic": first.topic, "number": 0}

@@ -32,7 +32,8 @@ def test_consumers_in_lock_step_at_the_end_of_the_log_warn_once_each() -> None:
         await cluster.start("n1")
         async with new_client(cluster) as one, new_client(cluster) as other:
             consumers = [
-                each.consumer(TOPIC, checkpoint="c", start="latest") for each in (one, other)
+                each.consumer(TOPIC, checkpoint="c", start="latest", auto_commit_s=None)
+                for each in (one, other)
             ]
 
             async def both_process(offset):
@@ -60,9 +61,9 @@ def test_successors_repeated_commits_and_other_names_do_not_warn() -> None:
         await cluster.start("n1", "n2", "n3")
         first_leader = await cluster.led()
         async with new_client(cluster) as client:
-            other = client.consumer(TOPIC, checkpoint="other")
+            other = client.consumer(TOPIC, checkpoint="other", auto_commit_s=None)
             for _ in range(2):
-                async with client.consumer(TOPIC, checkpoint="c") as consumer:
+                async with client.consumer(TOPIC, checkpoint="c", auto_commit_s=None) as consumer:
                     await step(consumer)
                     await step(other)
                     await consumer.commit_positions({0: 0})
@@ -70,7 +71,7 @@ def test_successors_repeated_commits_and_other_names_do_not_warn() -> None:
                     await step(consumer)
             # The first leader does not see the first commit of the next consumer.
             await lead_at(cluster, next(n for n in cluster.nodes.values() if n is not first_leader))
-            async with client.consumer(TOPIC, checkpoint="c") as consumer:
+            async with client.consumer(TOPIC, checkpoint="c", auto_commit_s=None) as consumer:
                 await step(consumer)
                 await lead_at(cluster, first_leader)
                 await step(consumer)
@@ -82,7 +83,9 @@ def test_a_late_commit_of_the_predecessor_does_not_warn() -> None:
     async def scenario(cluster):
         await cluster.start("n1")
         async with new_client(cluster) as client:
-            first, second = (client.consumer(TOPIC, checkpoint="c") for _ in range(2))
+            first, second = (
+                client.consumer(TOPIC, checkpoint="c", auto_commit_s=None) for _ in range(2)
+            )
             await step(first)
             await step(second)
             first._committer.predecessors.clear()  # it has ended, and gets no response
@@ -100,6 +103,6 @@ async def test_nodes_that_ignore_the_consumer_id_cause_no_warning() -> None:
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
             await producer.send_many([b"a", b"b", b"c"])
-        consumers = [client.consumer("t", checkpoint="c") for _ in range(2)]
+        consumers = [client.consumer("t", checkpoint="c", auto_commit_s=None) for _ in range(2)]
         for consumer in 2 * consumers:
             await step(consumer)

@@ -44,7 +44,7 @@ async def test_a_member_without_partitions_gets_some_later(cluster, client):
 async def test_a_handler_of_an_hour_keeps_its_partition(cluster, client):
     cluster.loop.end_s += 3600
     await fill(client, "in", 2, 1)
-    async with client.group_consumer("in", "g", ttl_s=times(1, 10)) as slow:
+    async with client.group_consumer("in", "g", ttl_s=times(1, 10), auto_commit_s=5) as slow:
         await anext(slow)
         async with Reader(client) as other:
             await asyncio.sleep(times(10, 3600))
@@ -96,7 +96,7 @@ async def test_latest_applies_once_and_not_to_added_partitions(cluster, client):
 @on_nodes(1)
 async def test_positions_do_not_apply_to_a_topic_that_was_created_again(cluster, client):
     await fill(client, "in", 1, 3)
-    async with client.consumer("in", group="g") as old:
+    async with client.consumer("in", group="g", auto_commit_s=5) as old:
         await old.next_batch()
         await old.commit()
         await client.delete_topic("in")
@@ -155,7 +155,7 @@ async def test_a_member_returns_no_record_after_the_shortest_lease_has_ended(clu
     await fill(client, "in", 1, 3)
     async with (
         new_client(cluster, "member", clock=clock) as own,
-        own.group_consumer("in", "g", ttl_s=0.2, on_lost=lost.append) as consumer,
+        own.group_consumer("in", "g", ttl_s=0.2, on_lost=lost.append, auto_commit_s=5) as consumer,
     ):
         await anext(consumer)
         lease = consumer.member._lease
@@ -244,7 +244,9 @@ async def test_a_replay_waits_for_the_partitions_of_a_killed_member(
         await asyncio.sleep(2)
         assert await positions(client) == [1] * partitions
         process.kill()
-        async with client.group_consumer("in", "g", instance=instance, follow=False) as member:
+        async with client.group_consumer(
+            "in", "g", instance=instance, follow=False, auto_commit_s=5
+        ) as member:
             assert await replayed(member) == [(each, 0) for each in range(partitions)]
 
 
@@ -253,7 +255,7 @@ async def test_a_replay_waits_for_its_share_of_the_partitions_of_a_running_membe
     await fill(client, "in", 4, 1)
     async with Reader(client) as other:
         await until(lambda: len(other.seen) == 4)
-        async with client.group_consumer("in", "g") as member:
+        async with client.group_consumer("in", "g", auto_commit_s=5) as member:
             await member.seek_to_beginning()
             assert len(member.assignment) == 2
             assert [(await anext(member)).offset for _ in range(2)] == [0, 0]
@@ -264,7 +266,7 @@ async def test_a_replay_waits_for_its_share_of_the_partitions_of_a_running_membe
 async def test_a_replay_without_any_partition_is_refused(cluster, client, partitions):
     """The other member needs the only partition, or keeps both while it handles a record."""
     await fill(client, "in", partitions, 1)
-    async with client.group_consumer("in", "g") as other:
+    async with client.group_consumer("in", "g", auto_commit_s=5) as other:
         for _ in range(partitions):
             await anext(other)
         async with client.group_consumer("in", "g") as member:
@@ -312,7 +314,7 @@ async def test_a_callback_that_raises_or_is_cancelled_is_called_again(cluster, c
 
     calls = []
     await fill(client, "in", 1, 1)
-    async with client.group_consumer("in", "g", on_assigned=assigned) as consumer:
+    async with client.group_consumer("in", "g", on_assigned=assigned, auto_commit_s=5) as consumer:
         with pytest.raises(TimeoutError, match="of the callback"):
             await consumer.getmany(5)
         with pytest.raises(TimeoutError):

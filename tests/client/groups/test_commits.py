@@ -46,13 +46,13 @@ async def test_automatic_commits_never_pass_what_the_program_is_processing(clust
 
 
 @on_nodes(1)
-async def test_break_commits_the_last_record_and_not_the_rest_of_its_batch(cluster, client):
+async def test_break_commits_the_records_before_the_last_one(cluster, client):
     await two_batches(client)
-    async with client.consumer("in", group="g") as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
         async for record in consumer:
             if record.offset == 3:
                 break
-    assert await positions(client) == [4]
+    assert await positions(client) == [3]
 
 
 @pytest.mark.filterwarnings("ignore:the records of group")
@@ -67,7 +67,9 @@ async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, c
     for group, position in (("cancelled", 1), ("running", 1), ("buffering", 0)):
         seen, revoked = [], []
         on_revoked = revoked.append if group == "buffering" else None
-        async with client.group_consumer("in", group, on_revoked=on_revoked) as consumer:
+        async with client.group_consumer(
+            "in", group, on_revoked=on_revoked, auto_commit_s=5
+        ) as consumer:
             task = asyncio.create_task(read(consumer, seen))
             await until(lambda seen=seen: len(seen) == 2)
             if group == "cancelled":
@@ -90,7 +92,7 @@ async def test_a_close_calls_back_for_a_reader_that_was_cancelled(cluster, clien
 
     await two_batches(client)
     buffer, stored = [], []
-    async with client.group_consumer("in", "g", on_revoked=flush) as consumer:
+    async with client.group_consumer("in", "g", on_revoked=flush, auto_commit_s=5) as consumer:
         task = asyncio.create_task(read())
         await until(lambda: len(buffer) == 2)
         task.cancel()
@@ -107,7 +109,7 @@ async def test_closing_from_another_task_commits_and_ends_the_iteration(cluster,
 
     await two_batches(client)
     seen, revoked = [], []
-    consumer = client.group_consumer("in", "g", on_revoked=revoked.append)
+    consumer = client.group_consumer("in", "g", on_revoked=revoked.append, auto_commit_s=5)
     task = asyncio.create_task(read())
     await until(lambda: len(seen) == 6)
     await consumer.close()
@@ -144,7 +146,7 @@ async def test_closing_reports_partitions_that_were_lost_as_lost(cluster, client
 async def test_closing_the_client_commits_and_leaves_the_group(cluster, client):
     await two_batches(client)
     async with new_client(cluster, "member") as own:
-        consumer = own.consumer("in", group="g")
+        consumer = own.consumer("in", group="g", auto_commit_s=5)
         await consumer.next_batch()
         await consumer.next_batch()
     assert (await positions(client), (await client.group("g").describe()).members) == ([3], ())
@@ -164,7 +166,7 @@ async def test_an_undecodable_record_that_ends_the_block_is_not_committed(cluste
     await send(client, "in", [b"0", b"1", b"{"])
     for group, step in (("records", anext), ("many", lambda consumer: consumer.getmany(5))):
         with pytest.raises(UndecodableValue):
-            await read(client.consumer("in", group=group, codec=JSON), step)
+            await read(client.consumer("in", group=group, codec=JSON, auto_commit_s=5), step)
         assert await positions(client, group) == [2]
 
 
@@ -172,7 +174,7 @@ async def test_an_undecodable_record_that_ends_the_block_is_not_committed(cluste
 async def test_a_program_can_continue_after_an_undecodable_record(cluster, client):
     await fill(client, "in", 1)
     await send(client, "in", [b"0", b"{", b"2"])
-    async with client.consumer("in", group="g", codec=JSON) as consumer:
+    async with client.consumer("in", group="g", codec=JSON, auto_commit_s=5) as consumer:
         assert [each.value for each in await consumer.getmany(5)] == [0]
         with pytest.raises(UndecodableValue):
             await consumer.getmany()
@@ -185,7 +187,7 @@ async def test_seek_continues_after_records_that_retention_has_deleted(cluster, 
     async with client.consumer("in", group="g"):
         pass
     await client.delete_before("in", 0, 4)
-    async with client.consumer("in", group="g") as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
         with pytest.raises(OffsetOutOfRange) as raised:
             await anext(consumer)
         await consumer.seek(raised.value.topic, raised.value.partition, "earliest")
@@ -217,7 +219,9 @@ async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster,
 @on_nodes(1)
 async def test_a_member_reports_a_dead_cluster_and_then_continues_at_its_commit(cluster, client):
     await two_batches(client)
-    async with client.group_consumer("in", "g", ttl_s=1, retry_timeout_s=3) as consumer:
+    async with client.group_consumer(
+        "in", "g", ttl_s=1, retry_timeout_s=3, auto_commit_s=5
+    ) as consumer:
         await consumer.commit(await consumer.next_batch())
         await consumer.next_batch()
         node = cluster.leader()

@@ -6,16 +6,24 @@ import quorumlog
 from quorumlog import OffsetOutOfRange
 
 BOUNDED = {
-    "group": lambda client: client.consumer("in", group="g", follow=False),
-    "group of topics": lambda client: client.group_consumer(["idle", "in"], "g", follow=False),
-    "group of a prefix": lambda client: client.group_consumer("i*", "g", follow=False),
-    "checkpoint": lambda client: client.consumer("in", checkpoint="g", follow=False),
-    "checkpoint with an end": lambda client: client.consumer("in", checkpoint="g", end="latest"),
-    "checkpoint of topics": lambda client: client.multi_topic_consumer(
-        ["idle", "in"], checkpoint="g", follow=False
+    "group": lambda client, **options: client.consumer("in", group="g", follow=False, **options),
+    "group of topics": lambda client, **options: client.group_consumer(
+        ["idle", "in"], "g", follow=False, **options
     ),
-    "checkpoint of a prefix": lambda client: client.multi_topic_consumer(
-        ["i*"], checkpoint="g", follow=False
+    "group of a prefix": lambda client, **options: client.group_consumer(
+        "i*", "g", follow=False, **options
+    ),
+    "checkpoint": lambda client, **options: client.consumer(
+        "in", checkpoint="g", follow=False, **options
+    ),
+    "checkpoint with an end": lambda client, **options: client.consumer(
+        "in", checkpoint="g", end="latest", **options
+    ),
+    "checkpoint of topics": lambda client, **options: client.multi_topic_consumer(
+        ["idle", "in"], checkpoint="g", follow=False, **options
+    ),
+    "checkpoint of a prefix": lambda client, **options: client.multi_topic_consumer(
+        ["i*"], checkpoint="g", follow=False, **options
     ),
 }
 
@@ -41,7 +49,8 @@ def work(consumer):
 
 
 def run(client, kind="group", read=work):
-    with BOUNDED[kind](client) as consumer:
+    options = {} if read is work else {"auto_commit_s": 5}
+    with BOUNDED[kind](client, **options) as consumer:
         return [record.offset for record in read(consumer)]
 
 
@@ -78,7 +87,7 @@ def test_a_seek_accepts_the_loss_for_later_runs(client, read):
     send(client, 10)
     client.delete_before("in", 1, 10)
     assert deleted(client) == [0, 10]
-    with client.group_consumer("in", "g", follow=False) as consumer:
+    with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
         with pytest.raises(OffsetOutOfRange):
             read(consumer)
         consumer.seek("in", 1, "earliest")

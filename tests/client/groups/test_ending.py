@@ -1,7 +1,6 @@
 """What a member commits when its program fails, is stopped, or reads to the end."""
 
 import asyncio
-import pickle
 import signal
 import sys
 import threading
@@ -12,8 +11,7 @@ import pytest
 
 import quorumlog
 from quorumlog import QuorumlogError
-from quorumlog._released import loop_guess
-from quorumlog._released.loop_guess import Handling
+from quorumlog.client.groups.member import Member
 from sim.mutant import Mutant
 from support.waiting import wait_for
 
@@ -56,9 +54,7 @@ def catches_while_polling(consumer):
 
 def catches_in_a_batch(consumer):
     with consumer, suppress(ConnectionError):
-        batch = consumer.next_batch()
-        assert pickle.loads(pickle.dumps(batch)) == batch
-        for record in batch:
+        for record in consumer.next_batch():
             handle(record)
 
 
@@ -85,14 +81,6 @@ def breaks(consumer):
     consumer.close()
 
 
-def returns(consumer):
-    with closing(consumer):
-        for record in consumer:
-            if record.offset == 3:
-                return record
-    return None
-
-
 def slices(consumer):
     with closing(consumer):
         for record in islice(consumer, 3):
@@ -104,14 +92,12 @@ def polls(consumer):
     with closing(consumer):
         records = consumer.getmany(10, 4)
         assert [record.offset for record in records] == [0, 1, 2, 3]
-        assert pickle.loads(pickle.dumps(records)) == records
 
 
-def runs_in_an_except_block(consumer):
-    try:
-        raise LookupError
-    except LookupError:
-        breaks(consumer)
+def sorts_a_poll(consumer):
+    with consumer, suppress(ConnectionError):
+        for record in sorted(consumer.getmany(10), key=lambda each: each.offset):
+            handle(record)
 
 
 def stops(consumer):
@@ -122,41 +108,42 @@ def stops(consumer):
 
 
 FINISHED = {
-    **dict.fromkeys([fails, catches, closes_in_a_signal_handler], 3),
+    **dict.fromkeys([fails, catches, closes_in_a_signal_handler, breaks, slices], 3),
     **dict.fromkeys([catches_while_polling, catches_in_a_batch, stops_within_a_list], 0),
-    **dict.fromkeys([breaks, returns, slices, polls, runs_in_an_except_block, stops], 4),
+    **dict.fromkeys([polls, sorts_a_poll], 0),
+    stops: 4,  # which asks for more after its last record
 }
 
 
 @pytest.mark.parametrize("program", FINISHED)
-def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
+def test_a_close_never_commits_the_last_records(client, program):
     with suppress(ConnectionError, SystemExit):
-        program(client.consumer("in", group="g"))
+        program(client.consumer("in", group="g", auto_commit_s=5))
     assert committed(client) == FINISHED[program]
     assert not client.group("g").describe().members
 
 
-def test_with_unknown_bytecode_a_close_does_not_commit_the_last_record(client, monkeypatch):
-    monkeypatch.setattr(loop_guess, "opname", ["UNKNOWN"] * 256)
-    monkeypatch.setattr(loop_guess, "_sees_loops", loop_guess._sees_loops.__wrapped__)
-    with pytest.warns(DeprecationWarning, match="not finished"):
-        catches(client.consumer("in", group="g"))
-    assert committed(client) == 3
+@pytest.mark.parametrize("program", FINISHED)
+def test_the_close_of_a_checkpoint_never_commits_the_last_records(client, program):
+    with suppress(ConnectionError, SystemExit):
+        program(client.consumer("in", checkpoint="c", auto_commit_s=5))
+    assert client.checkpoints("in")["c"] == {0: FINISHED[program]}
 
 
 @pytest.mark.mutants
 def test_a_close_that_commits_the_unfinished_record_is_found(client):
-    mutant = Mutant("close has no doubt", Handling, "is_interrupted", lambda _: lambda *_: False, 1)
-    failure = mutant.failure_of(
-        lambda: test_a_close_commits_exactly_what_is_known_to_be_finished(client, fails)
-    )
+    def count_all(positions_at_close):
+        return lambda member, *rest: member.mark_processed() or positions_at_close(member, *rest)
+
+    mutant = Mutant("close counts all records", Member, "_positions_at_close", count_all, 1)
+    failure = mutant.failure_of(lambda: test_a_close_never_commits_the_last_records(client, fails))
     assert "4 == 3" in str(failure)
 
 
-@pytest.mark.parametrize(("error", "count"), [(None, 4), (ConnectionError, 3), (LookupError, 3)])
-async def test_an_async_close_commits_what_is_finished(client, error, count):
+@pytest.mark.parametrize("error", [None, ConnectionError, LookupError])
+async def test_an_async_close_never_commits_the_last_record(client, error):
     async with quorumlog.connect_async("memory:ending") as async_client:
-        consumer = async_client.consumer("in", group="g")
+        consumer = async_client.consumer("in", group="g", auto_commit_s=5)
         with suppress(LookupError):
             try:
                 async for record in consumer:
@@ -169,7 +156,7 @@ async def test_an_async_close_commits_what_is_finished(client, error, count):
                 pass
             finally:
                 await consumer.close()
-    assert committed(client) == count
+    assert committed(client) == 3
 
 
 def test_a_callback_does_not_commit_the_unfinished_record(client):
@@ -177,7 +164,16 @@ def test_a_callback_does_not_commit_the_unfinished_record(client):
         "in", "g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
     )
     catches(consumer)
-    assert committed(client) == 0
+    assert committed(client) == 3
+
+
+def test_a_callback_does_not_undo_the_commit_of_the_last_record(client):
+    consumer = client.group_consumer(
+        "in", "g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
+    )
+    with consumer:
+        consumer.commit(next(consumer))
+    assert committed(client) == 1
 
 
 @pytest.mark.parametrize("options", [{"group": "g"}, {"checkpoint": "c"}])
@@ -186,14 +182,14 @@ def test_another_thread_stops_a_consumer_that_waits(client, options):
         with consumer:
             seen.extend(consumer)
 
-    seen, consumer = [], client.consumer("in", **options)
+    seen, consumer = [], client.consumer("in", auto_commit_s=5, **options)
     thread = threading.Thread(target=serve)
     thread.start()
     wait_for("all records", lambda: len(seen) == 10)
     consumer.stop()
     thread.join()
     consumer.stop()
-    with client.consumer("in", follow=False, **options) as successor:
+    with client.consumer("in", follow=False, auto_commit_s=5, **options) as successor:
         assert list(successor) == []
 
 
@@ -203,13 +199,13 @@ def test_the_input_of_a_lost_output_is_not_committed(client, options):
     producer = client.producer("out")
     producer.send(b"first")
     client.delete_topic("out")
-    consumer = client.consumer("in", **options)
+    consumer = client.consumer("in", auto_commit_s=5, **options)
     producer.produce(next(consumer).value)
-    consumer.stop()
+    next(consumer)
     with pytest.raises(QuorumlogError, match="out"):
         consumer.close()
     producer.abort()
-    with client.consumer("in", **options) as successor:
+    with client.consumer("in", auto_commit_s=5, **options) as successor:
         assert next(successor).offset == 0
 
 
@@ -222,14 +218,17 @@ def test_a_commit_sends_what_send_many_has_read_from_the_consumer(client):
                 assert client.offset("out", 0, "latest") == 5
 
     client.create_topic("out")
-    with client.consumer("in", group="g", follow=False) as consumer, client.producer("out") as out:
+    with (
+        client.consumer("in", group="g", follow=False, auto_commit_s=5) as consumer,
+        client.producer("out") as out,
+    ):
         assert out.send_many(copies()).record_count == 10
     assert committed(client) == client.offset("out", 0, "latest") == 10
 
 
 def test_the_inputs_of_a_failed_send_many_are_not_committed(client):
     client.create_topic("out")
-    consumer, producer = client.consumer("in", group="g"), client.producer("out")
+    consumer, producer = client.consumer("in", group="g", auto_commit_s=5), client.producer("out")
     with pytest.raises(ConnectionError), consumer, producer:
         producer.send_many(handle(record) or record.value for record in consumer)
     assert committed(client) == client.offset("out", 0, "latest") == 0
@@ -238,7 +237,7 @@ def test_the_inputs_of_a_failed_send_many_are_not_committed(client):
 def test_a_group_reads_to_the_end_that_it_had_when_it_was_opened(client):
     with client.producer("in") as producer:
         for first, options in ((0, {"follow": False}), (10, {"end": "latest"})):
-            with client.consumer("in", group="g", **options) as consumer:
+            with client.consumer("in", group="g", auto_commit_s=5, **options) as consumer:
                 copies = [producer.send(record.value).offset for record in consumer]
                 assert consumer.is_stopped
             assert copies == list(range(first + 10, first + 20))
@@ -267,8 +266,8 @@ async def test_members_without_follow_share_the_records_and_all_end(client, auto
 
 @pytest.mark.long
 def test_an_idle_member_without_follow_ends_when_its_topic_is_deleted(client):
-    with client.consumer("in", group="g") as owner:
+    with client.consumer("in", group="g", auto_commit_s=5) as owner:
         next(owner)
-        with client.consumer("in", group="g", follow=False) as idle:
+        with client.consumer("in", group="g", follow=False, auto_commit_s=5) as idle:
             client.delete_topic("in")
             assert list(idle) == []

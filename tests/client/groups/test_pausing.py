@@ -12,11 +12,13 @@ from support.group_members import Reader, fill, positions, send
 from support.waiting import until
 
 KINDS = {
-    "plain": lambda client, **options: client.consumer("in", checkpoint="c", **options),
-    "several": lambda client, **options: client.multi_topic_consumer(
-        ["in"], checkpoint="c", **options
+    "plain": lambda client, **options: client.consumer(
+        "in", checkpoint="c", auto_commit_s=None, **options
     ),
-    "group": lambda client, **options: client.group_consumer("in", "g", **options),
+    "several": lambda client, **options: client.multi_topic_consumer(
+        ["in"], checkpoint="c", auto_commit_s=None, **options
+    ),
+    "group": lambda client, **options: client.group_consumer("in", "g", auto_commit_s=5, **options),
 }
 
 

@@ -18,8 +18,8 @@ def frequent_searches(monkeypatch):
 
 def both(client, topics=("in.*",), **options):
     return (
-        client.multi_topic_consumer(topics, checkpoint="c", **options),
-        client.group_consumer(topics, "g", **options),
+        client.multi_topic_consumer(topics, checkpoint="c", auto_commit_s=None, **options),
+        client.group_consumer(topics, "g", auto_commit_s=5, **options),
     )
 
 
@@ -135,7 +135,7 @@ def test_a_thread_does_not_commit_its_old_position_in_a_new_topic(monkeypatch):
         client.create_topic("a")
         with client.producer("a") as producer:
             producer.send_many([b""] * 3)
-        consumer = client.multi_topic_consumer(["a*"], checkpoint="c")
+        consumer = client.multi_topic_consumer(["a*"], checkpoint="c", auto_commit_s=None)
         assert len(consumer.getmany(30)) == 3
         client.delete_topic("a")
         client.create_topic("a", partitions=2)

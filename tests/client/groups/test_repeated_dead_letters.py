@@ -20,6 +20,7 @@ from support.group_work import (
 
 
 async def iterate(client, **options):
+    options = {"auto_commit_s": 5} | options
     async with client.group_consumer("in", "g", follow=False, **options) as consumer:
         return [each.offset async for each in consumer]
 
@@ -87,7 +88,7 @@ async def test_those_that_finished_ranges_or_a_seek_pass_over_stay(cluster, clie
             await asyncio.sleep(2)
     assert (offsets_of(await run(client)), await listed(client)) == ([1], [3])
     await client.group("g").reset("in", 0)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
         await anext(consumer)
         await consumer.seek(0, 5)
         assert [each.offset async for each in consumer] == [5]

@@ -148,7 +148,7 @@ async def test_a_request_for_a_record_that_was_finished_does_not_touch_a_replay(
     cluster, client, finisher
 ):
     await fill(client, "in", 1, 3)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
 
         async def handle(record):
             if record.offset == 1:

@@ -35,7 +35,7 @@ def position(client):
 
 def test_ctrl_c_commits_only_processed_records_and_callbacks_run_in_the_thread(client):
     def read():
-        with client.group_consumer("in", "g", on_assigned=note) as consumer:
+        with client.group_consumer("in", "g", on_assigned=note, auto_commit_s=5) as consumer:
             consumer.getmany(20, max_records=1)
             consumer.next_batch()
             raise KeyboardInterrupt
@@ -47,8 +47,9 @@ def test_ctrl_c_commits_only_processed_records_and_callbacks_run_in_the_thread(c
     with pytest.raises(KeyboardInterrupt):
         read()
     assert (position(client), threads) == (1, [threading.current_thread()])
-    with client.consumer("in", group="g") as consumer:
+    with client.consumer("in", group="g", auto_commit_s=5) as consumer:
         assert next(consumer).offset == 1
+        consumer.commit()
     assert position(client) == 2
 
 
@@ -60,7 +61,7 @@ def test_closing_from_another_thread_commits_and_ends_the_iteration(client):
     def is_waiting():
         return not consumer._member.is_processing
 
-    consumer = client.consumer("in", group="g")
+    consumer = client.consumer("in", group="g", auto_commit_s=5)
     consumer.open()
     with ThreadPoolExecutor(1) as threads:
         reading = threads.submit(read)

@@ -36,9 +36,10 @@ async def test_lag_reaches_zero_after_transactions_and_offsets_are_dense(cluster
                 transaction.put_in(client.table("counts"), "a", b"")
             assert transaction.is_committed
     assert sorted(each.offset for each in await records_of(client, "out")) == [0, 0, 1, 1, 2, 2]
-    async with client.consumer("out", group="next") as reader:
+    async with client.consumer("out", group="next", auto_commit_s=5) as reader:
         for _ in range(6):
             await anext(reader)
+        await reader.commit()
     assert [(await client.group(each).describe()).lag for each in ("g", "next")] == [0, 0]
 
 

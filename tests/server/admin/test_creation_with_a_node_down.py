@@ -52,7 +52,7 @@ async def use_everything(client):
     await client.table("settings").put("colour", b"red")
     async with client.lock("printer"):
         pass
-    async with client.consumer("new", group="billing") as member:
+    async with client.consumer("new", group="billing", auto_commit_s=5) as member:
         await anext(member)
         await member.commit()
     async with client.queue("new", "jobs") as queue:

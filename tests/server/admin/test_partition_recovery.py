@@ -353,7 +353,7 @@ def test_a_group_whose_table_is_lost_begins_again():
     async def read_as_group(cluster: LostMajority) -> list[bytes]:
         async with (
             cluster.client() as client,
-            client.consumer(TOPIC, group="g", follow=False) as consumer,
+            client.consumer(TOPIC, group="g", follow=False, auto_commit_s=5) as consumer,
         ):
             return [record.value async for record in consumer]
 

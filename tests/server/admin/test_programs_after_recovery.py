@@ -42,7 +42,7 @@ async def lost_time(cluster: LostMajority) -> AsyncIterator[None]:
 async def read_as_group(cluster: LostMajority) -> list[bytes]:
     async with (
         cluster.client() as client,
-        client.consumer(TOPIC, group="g", follow=False) as consumer,
+        client.consumer(TOPIC, group="g", follow=False, auto_commit_s=5) as consumer,
     ):
         return [record.value async for record in consumer]
 

@@ -33,8 +33,10 @@ def test_a_commit_raises_the_token_and_a_stale_one_changes_nothing() -> None:
             await client.commit_checkpoint(TOPIC, "c", {0: RECORDS + 1}, fencing_token=6)
         assert await client.fencing_token(TOPIC, 0) == 5
         async with (
-            client.consumer(TOPIC, checkpoint="c", fencing_token=5) as old,
-            client.multi_topic_consumer([TOPIC], checkpoint="c", fencing_token=NEWEST) as new,
+            client.consumer(TOPIC, checkpoint="c", fencing_token=5, auto_commit_s=None) as old,
+            client.multi_topic_consumer(
+                [TOPIC], checkpoint="c", fencing_token=NEWEST, auto_commit_s=None
+            ) as new,
         ):
             for consumer in (old, old, new):
                 await anext(consumer)

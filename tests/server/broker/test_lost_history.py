@@ -91,7 +91,7 @@ async def next_data(subscription):
 
 
 async def consume(client: AsyncClient, **options) -> list[bytes]:
-    async with client.consumer(TOPIC, follow=False, **options) as consumer:
+    async with client.consumer(TOPIC, follow=False, auto_commit_s=None, **options) as consumer:
         values = [record.value async for record in consumer]
         await consumer.commit()
     return values

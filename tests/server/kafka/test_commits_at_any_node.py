@@ -37,6 +37,6 @@ def test_each_node_sets_positions_and_describes_the_group():
             stored = admins[0].list_consumer_group_offsets([whole])["billing"].result(WAIT_S)
             assert stored.topic_partitions[0].offset == offset
         assert {describe(admin).state for admin in admins} == {ConsumerGroupState.EMPTY}
-        with client.consumer("orders", group="billing") as consumer:
+        with client.consumer("orders", group="billing", auto_commit_s=5) as consumer:
             assert next(iter(consumer)).offset == 5
             assert [len(describe(admin).members) for admin in admins] == [1, 1, 1]

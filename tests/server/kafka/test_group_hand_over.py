@@ -56,7 +56,9 @@ class Scene:
 
     async def read(self, start):
         """Run a native member until it has got all records."""
-        async with self.client.group_consumer("orders", "g", start=start) as consumer:
+        async with self.client.group_consumer(
+            "orders", "g", start=start, auto_commit_s=5
+        ) as consumer:
             return await drain(consumer)
 
     async def remove_times(self):
@@ -190,7 +192,9 @@ async def test_kafkas_members_continue_in_an_added_partition_that_was_empty(scen
 @in_scene
 async def test_a_native_member_that_waits_does_not_give_its_start_to_kafkas_members(scene):
     member = await become_member(scene.wire)
-    async with scene.client.group_consumer("orders", "g", start="latest") as consumer:
+    async with scene.client.group_consumer(
+        "orders", "g", start="latest", auto_commit_s=5
+    ) as consumer:
         assert await scene.offsets() == [-1] * 3
         await scene.send(b"new", 0, 1)
         assert await commit(scene.wire, 1, OLD + 1, member) == Code.NONE
@@ -202,7 +206,9 @@ async def test_a_native_member_that_waits_does_not_give_its_start_to_kafkas_memb
 @in_scene
 async def test_a_native_member_follows_kafkas_members_that_have_never_committed(scene):
     member = await become_member(scene.wire)
-    async with scene.client.group_consumer("orders", "g", start="latest") as consumer:
+    async with scene.client.group_consumer(
+        "orders", "g", start="latest", auto_commit_s=5
+    ) as consumer:
         await scene.send(b"new", 0, 2)
         await leave(scene.wire, member)
         assert await drain(consumer) == [(0, b"new"), (2, b"new")]
@@ -265,7 +271,9 @@ def test_a_native_member_skips_nothing_that_a_running_kafka_member_has_left(comm
         await scene.send(b"unread", 0, 1, 2)
         await send(scene.client, "other", [b"old"], 0)
         await asyncio.sleep(0.1)
-        async with scene.client.group_consumer(["orders", "other"], "g", start="latest") as native:
+        async with scene.client.group_consumer(
+            ["orders", "other"], "g", start="latest", auto_commit_s=5
+        ) as native:
             found = await drain(native)
             while await member.beat() or len(member.partitions) == 3:
                 await asyncio.sleep(0.1)

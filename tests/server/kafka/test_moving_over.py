@@ -63,5 +63,5 @@ def test_a_topic_and_its_group_move_over_in_two_runs(kafka):
         assert records[0].value is None
         assert {(it.partition, it.key, it.headers["a"]) for it in records} == {(1, b"k", b"b")}
         assert records[7].event_time_ms == JULY_2013_MS + 7
-        with client.consumer("orders", group="billing") as member:
+        with client.consumer("orders", group="billing", auto_commit_s=5) as member:
             assert next(iter(member)).value == b"3004"

@@ -479,7 +479,7 @@ def test_a_member_that_joins_during_the_deletion_begins_a_new_group():
         log = cluster.nodes["n1"].broker.tables.table(TABLE, 0).replica.log
         await asyncio.sleep(EXPIRY_S)
         await cluster.until(lambda: log.is_sealed)
-        async with client.group_consumer("orders", "g") as consumer:
+        async with client.group_consumer("orders", "g", auto_commit_s=5) as consumer:
             record = await anext(consumer)
             assert record.offset == 0
             await consumer.commit()

@@ -348,7 +348,9 @@ def test_native_members_and_resets_wait_for_the_transaction(either_store):
         assert await producer.send_offset(1, 2) == OK
         with pytest.raises(UnsafeChange, match="open transaction"):
             await client.group("g").reset("orders", "latest")
-        async with client.consumer("orders", group="g", start="earliest") as member:
+        async with client.consumer(
+            "orders", group="g", start="earliest", auto_commit_s=5
+        ) as member:
             reading = asyncio.ensure_future(anext(aiter(member)))
             await asyncio.sleep(5)
             assert not reading.done()

@@ -85,8 +85,8 @@ async def use_every_kind(client: AsyncClient) -> None:
             record = RecordData(os.urandom(30_000), key=b"%d" % (number % 3))
             await client.append_at(name, 0, number, [record])
     await client.table("table").put("key", b"value")
-    async with client.consumer("plain", group="group") as consumer:
-        await anext(consumer)
+    async with client.consumer("plain", group="group", auto_commit_s=None) as consumer:
+        await consumer.commit(await anext(consumer))
     async with client.queue("plain", "queue") as queue:
         await (await queue.get()).accept()
 

@@ -47,8 +47,8 @@ async def test_nothing_that_describes_or_monitors_needs_the_bucket(tmp_path):
         AsyncClient(node.address) as client,
     ):
         await fill(client, partitions=2)
-        async with client.consumer("orders", group="billing") as consumer:
-            await anext(consumer)
+        async with client.consumer("orders", group="billing", auto_commit_s=None) as consumer:
+            await consumer.commit(await anext(consumer))
         async with client.queue("orders", group="mails") as queue:
             await take(queue, 1)
         await client.commit_checkpoint("orders", "copy", {0: 1, 1: 1})
@@ -79,8 +79,8 @@ async def test_nothing_that_describes_or_monitors_needs_the_bucket(tmp_path):
 async def test_the_age_of_a_backlog_is_exact_while_the_bucket_responds(tmp_path):
     async with node_with_bucket(tmp_path) as node, AsyncClient(node.address) as client:
         await fill(client)
-        async with client.consumer("orders", group="billing") as consumer:
-            await anext(consumer)
+        async with client.consumer("orders", group="billing", auto_commit_s=None) as consumer:
+            await consumer.commit(await anext(consumer))
         (oldest,) = await client.fetch("orders", 0, 1, max_bytes=1)
         await upload(node, client)
         now_ms = time.time_ns() // 1_000_000

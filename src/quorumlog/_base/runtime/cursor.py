@@ -198,13 +198,9 @@ class Cursor(Stoppable, Generic[T, P]):
             del pages[0]
         return None
 
-    def take_many(
-        self, items: list[T], max_items: int = sys.maxsize, max_pages: int | None = None
-    ) -> list[T]:
-        """Fill the empty list ``items`` with the next items, and return it.
-
-        An error ends the list, and the next call raises it.
-        """
+    def take_many(self, max_items: int = sys.maxsize, max_pages: int | None = None) -> list[T]:
+        """Return the next items. An error ends the list, and the next call raises it."""
+        items: list[T] = []
         if self.first_page() is None:
             return items
         moves: dict[Position, int] = {}

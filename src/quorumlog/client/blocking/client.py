@@ -25,7 +25,6 @@ from quorumlog.client.admin.cluster import Config
 from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import (
-    DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
     DEFAULT_CONNECT_TIMEOUT_S,
@@ -931,7 +930,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-        auto_commit_s: Literal["default"] | None = "default",
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "lazy.SyncConsumer[V]": ...
 
     @overload
@@ -999,12 +998,13 @@ class Client(Coordinator):
                 ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            group: share the partitions with the other consumers of this group, and commit
-                automatically. :meth:`group_consumer` has the further options of groups. A group
+            group: share the partitions with the other consumers of this group, which stores the
+                positions. :meth:`group_consumer` has the further options of groups. A group
                 takes no filters, ``partitions``, ``checkpoint`` or ``start`` by partition.
-            auto_commit_s: None: only ``commit`` stores positions. A number is the commit interval
-                of a group. By default a group commits every 5 s, and a checkpoint when it is
-                closed after ``stop``.
+            auto_commit_s: how a loop over a group or a checkpoint commits. Without it, only
+                ``work`` can read, and any other read raises ``InvalidArgument``. None: the program
+                calls ``commit``. A number: Kafka's rule, by which a record counts as finished once
+                the program asks for more, and is committed at this interval.
         """
         check_running("this client")
         make: Any = self._client.consumer  # no overload has all arguments
@@ -1044,7 +1044,7 @@ class Client(Coordinator):
         *,
         start: Start = "earliest",
         follow: bool = True,
-        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        auto_commit_s: float | Literal["default"] | None = "default",
         on_assigned: "lazy.Callback | None" = None,
         on_revoked: "lazy.Callback | None" = None,
         on_lost: "lazy.Callback | None" = None,
@@ -1070,8 +1070,6 @@ class Client(Coordinator):
             start: where the group begins in a topic that it has never read.
             follow: wait for new records. Otherwise the iteration ends when the group has read the
                 records that exist when this consumer is opened.
-            auto_commit_s: commit the processed records at this interval, before a partition moves,
-                and at the end. None: the program calls ``commit``, or uses transactions.
             on_assigned: is called with new partitions, before their first record.
             on_revoked: is called with partitions before they move to another member, and at the
                 end. It may take its time, and commit.
@@ -1081,7 +1079,7 @@ class Client(Coordinator):
                 ``rejoin_s`` for the next member with this name.
             retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
                 group cannot be rejoined, for this long.
-            max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
+            auto_commit_s, max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
         """
         check_running("this client")
         made = self._client.group_consumer(
@@ -1188,7 +1186,7 @@ class Client(Coordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
-        auto_commit_s: Literal["default"] | None = "default",
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "lazy.SyncMultiTopicConsumer[V]": ...
 
     @overload

@@ -17,7 +17,6 @@ from typing import Any, Generic, Self, overload
 from quorumlog._base import lazy
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.checks import number_of_seconds
-from quorumlog._released.loop_guess import UNFINISHED, Ending, Handling
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -36,7 +35,7 @@ from quorumlog.client.consuming.record_source import (
 from quorumlog.client.consuming.rotation import FillFactor
 from quorumlog.client.consuming.standalone import StandaloneSource
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import Closed, WrongContext
+from quorumlog.errors import Closed, QuorumlogError, WrongContext
 from quorumlog.types import Start, V
 
 
@@ -45,15 +44,12 @@ class Batches(Generic[V]):
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
-    def __init__(
-        self, next_batch: Callable[[], ConsumedBatch[V] | None], handling: Handling
-    ) -> None:
+    def __init__(self, next_batch: Callable[[], ConsumedBatch[V] | None]) -> None:
         self._next_batch = next_batch
-        self._handling = handling
         self._is_closed = False
 
     def __iter__(self) -> Self:
-        return self._handling.watched(self, self.__next__)
+        return self
 
     def __next__(self) -> ConsumedBatch[V]:
         batch = None if self._is_closed else self._next_batch()
@@ -76,8 +72,7 @@ class SyncRecordSource(Generic[V]):
         self._background = background
         self._source = source
         self._cursor = source._cursor
-        self._handling = source._handling
-        self._watcher = source._watcher
+        self._note_read = source._note_read
         self._steps = source._steps
         self._fill_factor = FillFactor()
         self.group = source.group
@@ -250,10 +245,8 @@ class SyncRecordSource(Generic[V]):
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
 
-        Choose this for a shutdown, and let the ``with`` block close the consumer. If the block ends
-        without an exception, it waits for the records of the client's producers, and commits. It
-        does not with ``auto_commit_s=None``, after ``commit(records)``, or for a checkpoint after
-        any ``commit``.
+        Choose this for a shutdown, and let the ``with`` block close the consumer. ``work`` commits
+        the finished records before it returns.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
@@ -305,7 +298,7 @@ class SyncRecordSource(Generic[V]):
         """Iterate over the records in the batches in which they were written. Choose this for
         speed if those are large. The position moves when a batch is returned."""
         next_batch = self._next_batch if self.group else self.next_batch  # which a program may wrap
-        return Batches(next_batch, self._handling)
+        return Batches(next_batch)
 
     def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         """Return the next batch, or None at the end. An interrupted call loses no records.
@@ -322,7 +315,7 @@ class SyncRecordSource(Generic[V]):
         steps = self._steps
         if steps is not None and steps.now_s() >= steps.step_at_s:
             self._cursor.clear()
-        while (batch := self._cursor.take_batch(self._watcher)) is None:
+        while (batch := self._cursor.take_batch()) is None:
             if not in_time(self._wait(timeout_s), timeout_s):
                 return None
         return batch
@@ -335,9 +328,8 @@ class SyncRecordSource(Generic[V]):
         raises. Choose this for a polling loop that has other work between its reads."""
         timeout_s = _seconds(timeout_s)
         limit = record_limit(max_records)
-        self._handling.note_read(threading.get_ident())
-        records = [] if self._watcher is None else self._watcher.new_list()
-        while not self._cursor.take_many(records, limit, max_pages=1):
+        self._note_read(threading.current_thread())
+        while not (records := self._cursor.take_many(limit, max_pages=1)):
             if not self._wait(timeout_s):
                 return []
         return records
@@ -367,13 +359,13 @@ class SyncStandaloneSource(SyncRecordSource[V]):
         if kind is None:
             self.close()
         else:
-            self._close(UNFINISHED)
+            with contextlib.suppress(QuorumlogError):  # the program keeps its own exception
+                self._close()
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        if not self._source._has_checkpoint:
-            return self
-        self._handling.note_read(threading.get_ident())
-        return self._handling.watched(self, self.__next__)
+        if self._source._checkpoint is not None:
+            self._note_read(threading.current_thread())  # the cursor may have pages already
+        return self
 
     # Not for members of groups: libraries iterate over those, so that they commit automatically.
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
@@ -381,8 +373,12 @@ class SyncStandaloneSource(SyncRecordSource[V]):
         return self.to_arrow().__arrow_c_stream__(requested_schema)
 
     def close(self) -> None:
-        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
-        self._close(self._source._ending(threading.get_ident()))
+        """Stop reading. Can be called again.
+
+        If ``auto_commit_s`` is a number, this first commits the records after which the program has
+        asked for more. It never counts the last records that were returned.
+        """
+        self._close()
 
     def _pause(self, pause: Callable[[], None]) -> None:
         async def run() -> None:
@@ -401,17 +397,16 @@ class SyncStandaloneSource(SyncRecordSource[V]):
             )
         try:
             self._waiting_thread = thread
-            self._handling.note_read(thread)
+            self._note_read(threading.current_thread())
             self._source._fill_factor = self._fill_factor.next(self._cursor.filled_count)
             return self._background.run(self._source._fill(timeout_s))
         finally:
             self._waiting_thread = None
 
-    def _close(self, ending: Ending) -> None:
+    def _close(self) -> None:
         with contextlib.suppress(Closed):
-            self._background.run(self._source._end(ending))
+            self._background.run(self._source._end())
         self._on_drop.detach()
-        ending.warn_of_guess()
 
     def _position(self, position: Callable[[], int]) -> int:
         return position()  # without the event loop, so it also works after the client has closed
@@ -504,7 +499,7 @@ class SyncConsumer(SyncStandaloneSource[V]):
 
         Args:
             records: a record, a batch, or a list of them. Each also stands for the earlier records
-                of its partition.
+                of its partition. From then on, this consumer makes no automatic commits.
 
         Raises:
             InvalidArgument: the consumer has no checkpoint, or has not reached one of ``records``.

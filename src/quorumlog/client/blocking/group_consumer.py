@@ -12,13 +12,11 @@ handler could run (``runtime/cursor.py``).
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Any, Self
 
 from quorumlog._base import lazy
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog._released.loop_guess import Ending
 from quorumlog.client.blocking.consumer import SyncRecordSource, _seconds
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.rotation import FILL_RECORDS
@@ -108,67 +106,56 @@ class SyncGroupConsumer(SyncRecordSource[V]):
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
-            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             self.close()
         elif self._consumer._ends_between_records(kind):
             with failure_as_warning():  # the program keeps its own exception
                 self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
-                self._close(has_finished=False, has_revoked=False)
+                self._close(has_revoked=False)
 
     def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
         again.
 
-        The last records that were returned count as processed, unless that is in doubt: in a
-        signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
-        over the records, after a loop has left a list or batch early, or in another thread than the
-        one that iterates. Then the group gets these records again. This guess is deprecated: pass
-        the finished records to :meth:`commit`.
-
-        A batch can also be in doubt if no loop has read its ``values()``. A warning then says so.
+        If ``auto_commit_s`` is a number, this commits the records after which the program has asked
+        for more. It never counts the last records that were returned, and neither does a
+        ``commit()`` in ``on_revoked``: pass them to :meth:`commit` if they are finished.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
         thread = threading.current_thread()
-        ending = self._consumer._ending(thread)
         has_revoked = False
         with self._closing:
             try:
-                if self._handling.is_reader(thread):
-                    has_revoked = self._revoke(thread, ending)
+                if self._consumer._last_reader is thread:
+                    has_revoked = self._revoke(thread)
                 elif self._member.needs_on_revoked:
                     # The callback may need the reader's thread, as an SQLite connection does.
                     with failure_as_warning():
-                        has_revoked = self._revoke(thread, ending)
+                        has_revoked = self._revoke(thread)
             finally:
-                self._close(has_finished=ending.has_finished, has_revoked=has_revoked)
-        ending.warn_of_guess()
+                self._close(has_revoked=has_revoked)
 
-    def _revoke(self, thread: threading.Thread, ending: Ending) -> bool:
+    def _revoke(self, thread: threading.Thread) -> bool:
         """Call the last callback if that is safe. Returns whether it was called."""
         last = None
-        if self._consumer._may_call_back(thread, ending):
+        if self._consumer._may_call_back(thread):
             with suppress(Closed):
-                last = self._background.call(
-                    partial(self._member.last_rebalance, ending.has_finished)
-                )
+                last = self._background.call(self._member.last_rebalance)
         if last is not None:
             self._call(last)
         return last is not None
 
-    def _close(self, *, has_finished: bool, has_revoked: bool) -> None:
+    def _close(self, *, has_revoked: bool) -> None:
         with suppress(Closed):
-            self._background.run(
-                self._member.close(has_finished=has_finished, has_revoked=has_revoked)
-            )
+            self._background.run(self._member.close(has_revoked=has_revoked))
 
     def _prepare_work(self, concurrency: int) -> None:
         # Handlers that compute would delay the renewals, so a second process must be ready.
         if (renewer := self._member.services.tables.renewer) is not None:
             self._background.run(renewer.prepare(concurrency))
-        self._handling.note_read(threading.current_thread())  # `close` calls back in this thread
+        self._consumer._last_reader = threading.current_thread()  # `close` calls back in it
 
     @property
     def partitions(self) -> Any:
@@ -196,7 +183,7 @@ class SyncGroupConsumer(SyncRecordSource[V]):
         member, run = self._member, self._background.run
         if max_records is None:
             max_records = self._fill_factor.next(self._cursor.filled_count) * FILL_RECORDS
-        self._handling.note_read(threading.current_thread())
+        self._note_read(threading.current_thread())
         # If this call is interrupted, its step may run later. It must not find a new record that
         # it would count as processed.
         self._cursor.clear()
@@ -217,8 +204,8 @@ class SyncGroupConsumer(SyncRecordSource[V]):
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        self._member.require_step()  # the step forgets how an earlier loop has ended
-        return self._handling.watched(self, self.__next__)
+        self._member.require_step()  # which notes who reads now
+        return self
 
     def __next__(self) -> ConsumedRecord[V]:
         # As in the base class, which is spared this check for each record.
@@ -260,7 +247,7 @@ class SyncGroupConsumer(SyncRecordSource[V]):
         max_records = checks.number("max_records", max_records)
         if not self._wait(timeout_s, max_records):
             return []
-        return self._cursor.take_many(self._handling.new_list(), max_records)
+        return self._cursor.take_many(max_records)
 
     @property
     def is_stopped(self) -> bool:

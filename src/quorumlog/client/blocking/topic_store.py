@@ -6,11 +6,11 @@ mark are generated from ``AsyncTopicEventStore`` (``client/events/topic_store.py
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from quorumlog._base import lazy
 from quorumlog.client.blocking.topic_log import TopicLog
-from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
+from quorumlog.client.defaults import DEFAULT_TTL_S
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import SnapshotStore
@@ -90,7 +90,7 @@ class TopicEventStore(EventStore):
         *,
         start: Start = "earliest",
         follow: bool = True,
-        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.SyncGroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.

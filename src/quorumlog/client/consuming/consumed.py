@@ -24,7 +24,6 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog._released.loop_guess import Handling
     from quorumlog.log.format.page import Page
     from quorumlog.log.format.record_columns import RecordColumns
 
@@ -32,19 +31,16 @@ _MAX_SHARED_RECORDS: Final = 16
 """Batches that have more records on average are decoded faster alone."""
 
 
-class _Watchable:
-    """Gives a batch attributes that are not among its fields: the ``Handling`` of the consumer
-    that has returned it, if that commits, and a weak reference to its ``SharedRecords``."""
+class _Sharing:
+    """Gives a batch an attribute that is not among its fields: a weak reference to its
+    ``SharedRecords``."""
 
-    __slots__ = ("_handling", "_shared")
-
-    def _watcher(self) -> "Handling | None":
-        return getattr(self, "_handling", None)
+    __slots__ = ("_shared",)
 
 
 @subclassable
 @dataclass(frozen=True, slots=True)
-class ConsumedBatch(_Watchable, Generic[V]):
+class ConsumedBatch(_Sharing, Generic[V]):
     """The records ``[start, next_offset)`` of one partition, with verified checksums. ``batches``
     and ``next_batch`` of a consumer return these, and so does ``client.fetch``.
 
@@ -84,15 +80,8 @@ class ConsumedBatch(_Watchable, Generic[V]):
             CodecUnavailable: the batch is compressed, and the library for it is not installed.
             UndecodableValue: the consumer's codec cannot decode a value.
         """
-        values, handling = self._values(), self._watcher()
-        return values if handling is None else handling.values_list(values, self._place())
-
-    def _place(self) -> tuple[str, int, int]:
-        return self.topic, self.partition, self.start
-
-    def _values(self) -> list[V]:
         if self.codec is not None:
-            return [record.value for record in self._records()]
+            return [record.value for record in self]
         if (records := self._shared_records()) is not None:
             return list(map(itemgetter(1), records))
         return cast("list[V]", list(self._columns().values()))
@@ -103,20 +92,11 @@ class ConsumedBatch(_Watchable, Generic[V]):
 
     def records(self) -> list[ConsumedRecord[V]]:
         """Return the records with keys, headers and offsets. Raises as :meth:`values` does."""
-        handling = self._watcher()
-        records = [] if handling is None else handling.new_list(self._place())
-        records.extend(self._records())
-        return records
+        return list(self)
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         """Iterate over the records. After ``UndecodableValue``, the iterator can continue with the
         next record."""
-        records, handling = self._records(), self._watcher()
-        if handling is None:
-            return records
-        return handling.watched(records, records.__next__, self._place())
-
-    def _records(self) -> Iterator[ConsumedRecord[V]]:
         shared = self._shared_records()
         if shared is None:
             records = consumed_records(self._columns(), self.topic, self.partition)

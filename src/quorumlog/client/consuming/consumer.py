@@ -9,10 +9,15 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, Generic
+from typing import Final, Generic, Literal
 
 from quorumlog._base.runtime.tasks import gather
-from quorumlog.client.arguments import checks_arguments, names_offset, start_message
+from quorumlog.client.arguments import (
+    checked_auto_commit,
+    checks_arguments,
+    names_offset,
+    start_message,
+)
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.offset_lists import OffsetLists
@@ -70,7 +75,7 @@ class ConsumerOptions(Generic[V]):
         codec: decodes values. None: values are bytes.
         fencing_token: token of the lock under which the consumer commits.
         read_filter: return only the records that match.
-        commits_at_stop: a close after ``stop`` commits the checkpoint.
+        auto_commit_s: how a loop commits the checkpoint.
     """
 
     follow: bool = True
@@ -84,7 +89,7 @@ class ConsumerOptions(Generic[V]):
     codec: Codec[V] | None = None
     fencing_token: int | None = None
     read_filter: ReadFilter | None = None
-    commits_at_stop: bool = True
+    auto_commit_s: float | Literal["default"] | None = "default"
 
     @property
     def is_bounded(self) -> bool:
@@ -101,6 +106,11 @@ class ConsumerOptions(Generic[V]):
             raise InvalidArgument(
                 "retry_timeout_s and request_timeout_s must be greater than 0, not "
                 f"{self.retry_timeout_s} and {self.request_timeout_s}"
+            )
+        if checked_auto_commit(self.auto_commit_s) is not None and self.checkpoint is None:
+            raise InvalidArgument(
+                f"auto_commit_s={self.auto_commit_s!r} has nothing to commit to: pass `group` or "
+                "`checkpoint` too"
             )
         if self.fencing_token is not None:
             checked_token(self.fencing_token)
@@ -158,7 +168,7 @@ class Consumer(StandaloneSource[V]):
             wakeup or Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             checkpoint=options.checkpoint,
-            commits_at_stop=options.commits_at_stop,
+            auto_commit_s=options.auto_commit_s,
         )
         self._partitions_option = partitions
         self._start = start
@@ -379,12 +389,8 @@ class Consumer(StandaloneSource[V]):
             for partition, reader in sorted(self._reader_set.snapshot().items())
         }
 
-    def _has_uncommitted(self) -> bool:
-        committed = self._began_at | self._committed
-        return any(
-            reader.next_offset > reader.skip_removed(committed.get(partition, 0))
-            for partition, reader in self._reader_set.snapshot().items()
-        )
+    def _mark_processed(self) -> None:
+        self._rotation.mark_processed()
 
     def _committable(self, partition: int, position: int) -> int:
         if (work := self._wakeup.work) is None:
@@ -472,7 +478,7 @@ class Consumer(StandaloneSource[V]):
 
         Args:
             records: a record, a batch, or a list of them. Each also stands for the earlier records
-                of its partition.
+                of its partition. From then on, this consumer makes no automatic commits.
 
         Raises:
             InvalidArgument: the consumer has no checkpoint, or has not reached one of ``records``.
@@ -482,9 +488,10 @@ class Consumer(StandaloneSource[V]):
                 consumer. Its checkpoint is unchanged.
             Unavailable, OutcomeUnknown: as ``AsyncClient.commit_checkpoint``.
         """
-        self._commits_at_stop = False
-        self._warns_of_rest &= records is None
-        await self.open()
+        async with self._explicit_commit(records):
+            return await self._commit(records, rewind)
+
+    async def _commit(self, records: Finished | None, rewind: bool) -> dict[int, int]:
         self._outputs.skip_flushed()
         self._outputs.trusts_callbacks &= records is None
         if records is None:
@@ -587,6 +594,7 @@ class Consumer(StandaloneSource[V]):
 
     def _ready_batch(self) -> ConsumedBatch[V] | None:
         """For programs of earlier releases: like :meth:`_take_batch`, without waiting."""
+        self._check_may_loop()
         self._confirm(self._unconfirmed)
         self._cursor.fill(self._ready_pages())
         return self._peek_batch()

@@ -59,7 +59,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
             Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             checkpoint=options.checkpoint,
-            commits_at_stop=options.commits_at_stop,
+            auto_commit_s=options.auto_commit_s,
         )
         self._finder = finder
         self._start = start
@@ -206,8 +206,9 @@ class MultiTopicConsumer(StandaloneSource[V]):
             topic: each._positions(processed=processed) for topic, each in self._consumers.items()
         }
 
-    def _has_uncommitted(self) -> bool:
-        return any(each._has_uncommitted() for each in self._consumers.copy().values())
+    def _mark_processed(self) -> None:
+        for consumer in self._consumers.values():
+            consumer._mark_processed()
 
     async def _seek(self, topic: str, partition: int, start: Start) -> None:
         if topic not in self._consumers and self._finder.matches(topic):
@@ -256,9 +257,10 @@ class MultiTopicConsumer(StandaloneSource[V]):
         The topics are committed one after the other, so some may be committed when an error is
         raised.
         """
-        self._commits_at_stop = False
-        self._warns_of_rest &= records is None
-        await self.open()
+        async with self._explicit_commit(records):
+            return await self._commit(records, rewind)
+
+    async def _commit(self, records: Finished | None, rewind: bool) -> dict[str, dict[int, int]]:
         for consumer in self._consumers.values():
             consumer._outputs.skip_flushed()
             consumer._outputs.trusts_callbacks &= records is None

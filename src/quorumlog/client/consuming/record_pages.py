@@ -9,7 +9,6 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from quorumlog._base.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
-from quorumlog._released.loop_guess import Handling
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     SharedRecords,
@@ -161,16 +160,13 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
         self.clear()
         return pages
 
-    def take_batch(self, handling: Handling | None = None) -> ConsumedBatch[V] | None:
+    def take_batch(self) -> ConsumedBatch[V] | None:
         """Return the remaining records of the next batch, or None if there is none."""
         page = self.first_page()
         if page is None:
             return None
         page.rest, page.held = NO_ITEMS, None
         batch, after = page.batch_at(page.position.returned)
-        if handling is not None:
-            object.__setattr__(batch, "_handling", handling)
-            handling.batch_count += 1
         page.position.returned = after
         return batch
 

@@ -17,7 +17,6 @@ from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._released.former_names import KeepsFormerNames
-from quorumlog._released.loop_guess import Handling
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -32,6 +31,7 @@ from quorumlog.client.consuming.record_pages import PagePart, RecordCursor
 from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.output_barrier import current_feed
 from quorumlog.errors import AssignmentLost, InvalidArgument, TimedOut, WrongContext
 from quorumlog.types import Start, V
 
@@ -56,6 +56,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     """The methods of every consumer. Most programs need only :meth:`work` and :meth:`stop`.
 
     For a loop of your own, iterate over the consumer or over :meth:`batches`. Both can be mixed.
+    With a group or a checkpoint, such a loop needs ``auto_commit_s``.
 
     Attributes:
         topic: empty if the consumer was created with a list of topics, or with a prefix.
@@ -66,15 +67,15 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     _services: "lazy.ReaderServices"
     _steps: Steps | None = None
 
-    def __init__(
-        self, topic: str, wakeup: Wakeup, handling: Handling, *, is_bounded: bool, can_commit: bool
-    ) -> None:
+    def __init__(self, topic: str, wakeup: Wakeup, *, is_bounded: bool, may_loop: bool) -> None:
+        """``may_loop``: it has nothing to commit, or the program has chosen how to commit."""
         self.topic = topic
         self._cursor: RecordCursor[V] = wakeup.cursor
         self._wakeup = wakeup
         self._pacer = Pacer()
-        self._handling = handling
-        self._watcher = handling if can_commit else None
+        self._may_loop = may_loop
+        self._last_reader: object = None
+        """The task or thread that has asked for records last."""
         self._is_bounded = is_bounded
         self._streaming = asyncio.Lock()
 
@@ -194,10 +195,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
 
-        Choose this for a shutdown, and let the ``with`` block close the consumer. If the block ends
-        without an exception, it waits for the records of the client's producers, and commits. It
-        does not with ``auto_commit_s=None``, after ``commit(records)``, or for a checkpoint after
-        any ``commit``.
+        Choose this for a shutdown, and let the ``with`` block close the consumer. ``work`` commits
+        the finished records before it returns.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
@@ -350,8 +349,25 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     # -- records -------------------------------------------------------------------------------
 
+    def _check_may_loop(self) -> None:
+        if not self._may_loop:
+            what = "a checkpoint" if self.group is None else f"group {self.group!r}"
+            raise InvalidArgument(
+                f"this consumer of {what} cannot know when a loop has finished a record: call "
+                "`consumer.work(handler)` instead, or create it with `auto_commit_s=None` and call "
+                "`consumer.commit(record)` for each finished record"
+            )
+
+    def _note_read(self, reader: object) -> None:
+        """The task or thread ``reader`` asks for records. A loop begins with an empty cursor, so
+        its first read comes here."""
+        self._check_may_loop()
+        self._last_reader = reader
+        if (feed := current_feed.get()) is not None:
+            feed.note_input()
+
     def _wait(self, timeout_s: float | None) -> Awaitable[bool | None]:
-        self._handling.note_read(asyncio.current_task())
+        self._note_read(asyncio.current_task())
         return self._fill(timeout_s)
 
     def _pace(self) -> Awaitable[None]:
@@ -372,7 +388,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Iterate over the records in the batches in which they were written. Choose this for
         speed if those are large. The position moves when a batch is returned."""
         next_batch = self._next_batch if self.group else self.next_batch  # which a program may wrap
-        return AsyncBatches(next_batch, self._handling)
+        return AsyncBatches(next_batch)
 
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         """Return the next batch, or None at the end. An interrupted call loses no records.
@@ -392,7 +408,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         steps = self._steps
         if steps is not None and steps.now_s() >= steps.step_at_s:
             self._cursor.clear()
-        while (batch := self._cursor.take_batch(self._watcher)) is None:
+        while (batch := self._cursor.take_batch()) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):
                 return None
         return batch
@@ -404,10 +420,9 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         there is none in time. The list ends before an undecodable record, for which the next call
         raises. Choose this for a polling loop that has other work between its reads."""
         limit = record_limit(max_records)
-        self._handling.note_read(asyncio.current_task())
+        self._note_read(asyncio.current_task())
         await self._pace()
-        records = [] if self._watcher is None else self._watcher.new_list()
-        while not self._cursor.take_many(records, limit, max_pages=1):
+        while not (records := self._cursor.take_many(limit, max_pages=1)):
             if not await self._wait(timeout_s):
                 return []
         return records
@@ -423,8 +438,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         several topics also ``topic``. The codec is not used. Needs ``quorumlog[arrow]``.
 
         The stream moves the position, so ``commit`` can follow its end. Until a ``commit`` or
-        ``seek``, each further stream begins where the first one began. In a group, a stream ends
-        automatic commits, and the consumer must have no rebalance callbacks.
+        ``seek``, each further stream begins where the first one began. A stream ends automatic
+        commits. In a group, the consumer must have no rebalance callbacks.
 
         Args:
             json: replace ``value`` with ``tombstone`` and a column for each field of the JSON
@@ -439,6 +454,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         return ArrowStream(self, json, schema).record_batches()
 
     def _check_may_stream(self) -> None:
+        self._check_may_loop()
         if not self._is_bounded:
             raise InvalidArgument(
                 "an Arrow stream needs an end, and this consumer waits for new records: create it "
@@ -478,15 +494,12 @@ def in_time(has_records: bool | None, timeout_s: float | None) -> bool:
 class AsyncBatches(Generic[V]):
     """The result of ``batches``. A generator would end silently after its first exception."""
 
-    def __init__(
-        self, next_batch: Callable[[], Awaitable[ConsumedBatch[V] | None]], handling: Handling
-    ) -> None:
+    def __init__(self, next_batch: Callable[[], Awaitable[ConsumedBatch[V] | None]]) -> None:
         self._next_batch = next_batch
-        self._handling = handling
         self._is_closed = False
 
     def __aiter__(self) -> Self:
-        return self._handling.watched(self, self.__anext__)
+        return self
 
     async def __anext__(self) -> ConsumedBatch[V]:
         batch = None if self._is_closed else await self._next_batch()

@@ -6,17 +6,18 @@ They know their partitions once they are open, and commit to a checkpoint.
 import asyncio
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
-from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._base.runtime.tasks import Tasks, after_failure
-from quorumlog._released.loop_guess import UNFINISHED, Ending, Handling
-from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.record_pages import PagePart, RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, in_time
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.output_barrier import ConsumerOutputs
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
 from quorumlog.types import V
 
@@ -36,21 +37,21 @@ class StandaloneSource(RecordSource[V]):
         *,
         is_bounded: bool,
         checkpoint: str | None,
-        commits_at_stop: bool,
+        auto_commit_s: float | Literal["default"] | None,
     ) -> None:
         self._checkpoint = checkpoint
-        self._has_checkpoint = has_checkpoint = checkpoint is not None
-        handling = Handling(may_commit=commits_at_stop)
-        super().__init__(topic, wakeup, handling, is_bounded=is_bounded, can_commit=has_checkpoint)
+        may_loop = checkpoint is None or auto_commit_s != "default"
+        super().__init__(topic, wakeup, is_bounded=is_bounded, may_loop=may_loop)
         self._tasks = Tasks()
         self._opening: asyncio.Task[QuorumlogError | None] | None = None
         self._error: QuorumlogError | None = None
         self._is_open = False
-        self._commits_at_stop = has_checkpoint and commits_at_stop
-        """The first ``commit`` ends this: such a program may have buffered the later records."""
-        self._warns_of_rest = self._commits_at_stop
-        """Until the program names what it has finished, it may still expect that commit."""
-        self._has_read_after_stop = False
+        self._auto_commit_s = None if isinstance(auto_commit_s, str) else auto_commit_s
+        """The interval of automatic commits, until they end."""
+        self._loop_outputs: ConsumerOutputs | None = None
+        """What automatic commits depend on, from the first read on. Unlike ``commit``, they cannot
+        tell the program of a lost output and continue, so they never pass one."""
+        self._committing = asyncio.Lock()
         self._unconfirmed: ConsumedBatch[V] | None = None
         self._fill_factor = 1
         """A synchronous consumer sets it (``FillFactor``)."""
@@ -61,19 +62,22 @@ class StandaloneSource(RecordSource[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await (self.close() if kind is None else self._close())
+        if kind is None:
+            await self.close()
+        else:
+            with suppress(QuorumlogError):  # the program keeps its own exception
+                await self._end()
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        if not self._has_checkpoint:
-            return self
-        self._cursor.clear()  # the next wait forgets how an earlier loop has ended
-        return self._handling.watched(self, self.__anext__)
+        return self
 
     async def close(self) -> None:
-        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
-        ending = self._ending(asyncio.current_task())
-        await self._end(ending)
-        ending.warn_of_guess()
+        """Stop reading. Can be called again.
+
+        If ``auto_commit_s`` is a number, this first commits the records after which the program has
+        asked for more. It never counts the last records that were returned.
+        """
+        await self._end()
 
     @abstractmethod
     async def _try_to_begin(self) -> QuorumlogError | None:
@@ -100,8 +104,8 @@ class StandaloneSource(RecordSource[V]):
         """Commit the processed records. With ``has_finished``, that is all that were returned."""
 
     @abstractmethod
-    def _has_uncommitted(self) -> bool:
-        """Whether records were returned since the last commit. Any thread may call this."""
+    def _mark_processed(self) -> None:
+        """Count all records that were returned as processed."""
 
     @abstractmethod
     async def _close(self) -> None:
@@ -141,32 +145,54 @@ class StandaloneSource(RecordSource[V]):
         self._error = error
         self._wakeup.notify()
 
+    async def _commit_at_intervals(self) -> None:
+        while self._auto_commit_s is not None:
+            await asyncio.sleep(self._auto_commit_s)
+            try:
+                await self._commit_automatically()
+            except QuorumlogError as error:
+                if not can_retry(error) or await self._lost_output() is not None:
+                    return self._fail(error)
+
+    async def _commit_automatically(self) -> None:
+        async with self._committing:
+            if (loss := await self._lost_output()) is not None:
+                raise loss
+            if self._is_automatic:
+                await self._commit_processed(has_finished=False)
+
     @property
-    def _is_commit_due(self) -> bool:
-        is_streaming = self._wakeup.streams.unfinished is not None
-        return self._cursor.is_stopped and self._commits_at_stop and not is_streaming
+    def _is_automatic(self) -> bool:
+        return self._auto_commit_s is not None and self._wakeup.work is None
 
-    def _ending(self, caller: object) -> Ending:
-        """Call this in the thread or task that closes the consumer."""
-        if not self._is_commit_due:
-            if self._cursor.is_stopped and self._warns_of_rest and self._has_uncommitted():
-                warn_of_loss(
-                    "the records since the last `commit` will repeat, because the program may have "
-                    "buffered them: commit after the loop too, or pass `auto_commit_s=None`",
-                    may_raise=False,
-                )
-            return UNFINISHED
-        is_due = not self._has_read_after_stop and self._has_uncommitted()
-        return self._handling.ending(caller, is_stopped=True, is_commit_due=is_due)
+    async def _lost_output(self) -> QuorumlogError | None:
+        if self._loop_outputs is None or not self._is_automatic:
+            return None
+        return await self._loop_outputs.first_loss()
 
-    async def _end(self, ending: Ending) -> None:
+    @asynccontextmanager
+    async def _explicit_commit(self, records: Finished | None) -> AsyncIterator[None]:
+        """A program that names its finished records may have buffered the later ones."""
+        if records is not None:
+            self._auto_commit_s = None
+        await self.open()
+        async with self._committing:  # an automatic commit on its way could undo a rewind
+            if self._loop_outputs is not None:
+                self._loop_outputs.skip_flushed()
+            yield
+
+    def _begin_stream(self) -> object:
+        stream = super()._begin_stream()
+        self._auto_commit_s = None  # a stream reads ahead of the program
+        return stream
+
+    async def _end(self) -> None:
         try:
-            if self._is_commit_due and not ending.is_interrupted:
-                has_finished = ending.has_finished or self._has_read_after_stop
+            if self._is_automatic and not self._services.nodes.affinity.is_unusable:
                 async with self._services.outputs.shutdown.limit_commit():
-                    await self._commit_processed(has_finished=has_finished)
+                    await self._commit_automatically()
         finally:
-            self._commits_at_stop = self._warns_of_rest = False
+            self._auto_commit_s = None
             await self._close()
 
     async def _fill(self, timeout_s: float | None) -> bool | None:
@@ -178,6 +204,10 @@ class StandaloneSource(RecordSource[V]):
         is_late = False
         while self._is_open and not cursor.is_stopped:
             self._check_open()
+            if self._auto_commit_s is not None and self._loop_outputs is None:
+                self._loop_outputs = ConsumerOutputs(self._services.outputs)
+                self._loop_outputs.skip_all()
+                self._start_task(self._commit_at_intervals(), f"commit-{self._checkpoint}")
             if (pages := self._next_pages()) is not None:
                 cursor.fill(pages)
                 return bool(pages)
@@ -186,7 +216,7 @@ class StandaloneSource(RecordSource[V]):
             is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
         if not cursor.is_stopped:
             return None
-        self._has_read_after_stop = True
+        self._mark_processed()
         return False
 
     async def _take_part(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
@@ -219,6 +249,7 @@ class StandaloneSource(RecordSource[V]):
 
         return CheckpointSource(self, dead_letter_topic)
 
-    def _begin_work(self, work: "Source") -> None:
-        self._wakeup.begin_work(work)
-        self._commits_at_stop = self._warns_of_rest = False
+    def _end_work(self) -> None:
+        self._wakeup.end_work()
+        if self._loop_outputs is not None:
+            self._loop_outputs.skip_all()  # the work has dealt with the outputs of each record

@@ -44,6 +44,7 @@ class Wakeup:
 
     def end_work(self) -> None:
         self.work = None
+        self.cursor.clear()  # a loop that follows must not take a record without being checked
 
     def next(self) -> "asyncio.Future[bool]":
         """Return a future that the next :meth:`notify` sets to True."""

@@ -85,7 +85,7 @@ class TopicSource(Source):
         records: list[Any] = []
         while len(records) < max_records:
             try:
-                records += self.cursor.take_many([], max_records - len(records))
+                records += self.cursor.take_many(max_records - len(records))
             except UndecodableValue as error:
                 self.has_undecodable = True
                 records.append(in_place_of(error))
@@ -180,9 +180,10 @@ class _Consumer(Protocol):
 
     _services: ReaderServices
     _checkpoint: str | None
+    _auto_commit_s: float | None
     _wakeup: Wakeup
 
-    def _begin_work(self, work: Source) -> None: ...
+    def _end_work(self) -> None: ...
 
     def _reads(self, topic: str) -> bool: ...
 
@@ -203,10 +204,11 @@ class CheckpointSource(TopicSource):
     def __init__(self, consumer: _Consumer, dead_letter_topic: str | None) -> None:
         super().__init__(consumer._wakeup, consumer._services, dead_letter_topic)
         self.name = consumer._checkpoint or ""
+        self.commit_interval_s = consumer._auto_commit_s or self.commit_interval_s
         self._consumer = consumer
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
-        self._consumer._begin_work(self)
+        self._consumer._wakeup.begin_work(self)
         super().attach(runner, call_back)
 
     def _reads(self, topic: str) -> bool:
@@ -241,4 +243,4 @@ class CheckpointSource(TopicSource):
 
     def close(self) -> None:
         super().close()
-        self._consumer._wakeup.end_work()
+        self._consumer._end_work()

@@ -7,10 +7,11 @@ methods into those of ``TopicEventStore``.
 
 from collections.abc import Callable
 from functools import partial
+from typing import Literal
 
 from quorumlog._base import lazy
 from quorumlog.client.consuming.consumed import RecordCodec
-from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
+from quorumlog.client.defaults import DEFAULT_TTL_S
 from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.delivery import DeliveredEvent
@@ -76,7 +77,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         *,
         start: Start = "earliest",
         follow: bool = True,
-        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.GroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.

@@ -6,6 +6,7 @@ partitions that are assigned to this member.
 """
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -13,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.signal_handlers import reraise_interruption
-from quorumlog._released.loop_guess import Ending, Handling
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.reader import PartitionReader
@@ -76,9 +76,9 @@ class GroupConsumer(RecordSource[V]):
     Choose it for a service: its processes share the partitions, and continue at the committed
     offsets. ``client.consumer(topic, group=...)`` creates it. It has all methods of ``Consumer``.
 
-    Asking for the next record tells the consumer that the earlier ones are processed. Only then
-    does it call the callbacks, hand partitions over, and count records for automatic commits. Only
-    one task can iterate at a time. The errors are those of ``Consumer``.
+    Call ``work``, or pass ``auto_commit_s`` for a loop of your own. In a loop, the consumer calls
+    the callbacks and hands partitions over only when the program asks for more records. Only one
+    task can iterate at a time. The errors are those of ``Consumer``.
     """
 
     group: str
@@ -87,9 +87,8 @@ class GroupConsumer(RecordSource[V]):
     def __init__(self, member: Member[V], callbacks: Callbacks) -> None:
         """Use ``client.group_consumer``."""
         options = member.options
-        handling = Handling(may_commit=member.commits_automatically or options.has_on_revoked)
         super().__init__(
-            options.topic, member.wakeup, handling, is_bounded=not options.follow, can_commit=True
+            options.topic, member.wakeup, is_bounded=not options.follow, may_loop=options.may_loop
         )
         self.group = member.group
         self._member = member
@@ -106,7 +105,6 @@ class GroupConsumer(RecordSource[V]):
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
-            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             await self.close()
         elif self._ends_between_records(kind):
             with failure_as_warning():  # the program keeps its own exception
@@ -127,13 +125,9 @@ class GroupConsumer(RecordSource[V]):
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
         again.
 
-        The last records that were returned count as processed, unless that is in doubt: in a
-        signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
-        over the records, after a loop has left a list or batch early, or in another task than the
-        one that iterates. Then the group gets these records again. This guess is deprecated: pass
-        the finished records to :meth:`commit`.
-
-        A batch can also be in doubt if no loop has read its ``values()``. A warning then says so.
+        If ``auto_commit_s`` is a number, this commits the records after which the program has asked
+        for more. It never counts the last records that were returned, and neither does a
+        ``commit()`` in ``on_revoked``: pass them to :meth:`commit` if they are finished.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
@@ -141,27 +135,18 @@ class GroupConsumer(RecordSource[V]):
         task = asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
-        ending = self._ending(task)
         has_revoked = False
         async with self._closing:
             self._closer = task
             try:
-                if self._may_call_back(task, ending):
-                    last = member.last_rebalance(ending.has_finished)
+                if self._may_call_back(task):
+                    last = member.last_rebalance()
                     if last is not None:
                         await self._call(last)
                         has_revoked = True
             finally:
                 self._closer = None
-                await member.close(has_finished=ending.has_finished, has_revoked=has_revoked)
-        ending.warn_of_guess()
-
-    def _ending(self, caller: object) -> Ending:
-        """Call this in the thread or task that closes the consumer."""
-        is_due = self._member.commits_automatically and self._member.is_processing
-        return self._handling.ending(
-            caller, is_stopped=self._cursor.is_stopped, is_commit_due=is_due
-        )
+                await member.close(has_revoked=has_revoked)
 
     def _ends_between_records(self, kind: type[BaseException]) -> bool:
         """Whether an exception that ends the ``with`` block is no failure, as when a job reads
@@ -171,15 +156,13 @@ class GroupConsumer(RecordSource[V]):
         )
         return is_orderly and self._member.needs_on_revoked and not self._member.is_processing
 
-    def _may_call_back(self, caller: object, ending: Ending) -> bool:
-        if not self._member.is_processing:
+    def _may_call_back(self, caller: object) -> bool:
+        """Whether ``on_revoked`` would not run beside the handling of a record."""
+        reader = self._last_reader
+        if not self._member.is_processing or caller is reader:
             return True
-        # Automatic commits may have passed records that only the callback stores. Without them,
-        # it is safer to skip a callback that would commit after a failure.
-        is_reader = self._handling.is_reader(caller)
-        if self._member.commits_automatically:
-            return is_reader or self._handling.has_reader_ended
-        return is_reader and not ending.is_interrupted
+        # Automatic commits may have passed records that only the callback stores.
+        return self._member.commits_automatically and _has_ended(reader)
 
     @property
     def topic_id(self) -> str:
@@ -206,8 +189,8 @@ class GroupConsumer(RecordSource[V]):
         return {topic: tuple(numbers) for topic, numbers in by_topic.items()}
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        self._member.require_step()  # the step forgets how an earlier loop has ended
-        return self._handling.watched(self, self.__anext__)
+        self._member.require_step()  # which notes who reads now
+        return self
 
     async def __anext__(self) -> ConsumedRecord[V]:
         pacer = self._pacer
@@ -252,7 +235,7 @@ class GroupConsumer(RecordSource[V]):
         await self._pace_lists()
         if not await self._wait(timeout_s, max_records):
             return []
-        return self._cursor.take_many(self._handling.new_list(), max_records)
+        return self._cursor.take_many(max_records)
 
     @property
     def is_stopped(self) -> bool:
@@ -267,7 +250,7 @@ class GroupConsumer(RecordSource[V]):
     def _wait(
         self, timeout_s: float | None, max_records: int = FILL_RECORDS
     ) -> Awaitable[bool | None]:
-        self._handling.note_read(asyncio.current_task())
+        self._note_read(asyncio.current_task())
         return self._fill(timeout_s, max_records)
 
     async def _fill(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
@@ -376,6 +359,12 @@ class GroupConsumer(RecordSource[V]):
         """Begin outputs that are committed together with the positions. Outside of ``work``, it
         needs ``auto_commit_s=None``. Choose this if each output must be written exactly once."""
         return GroupTransaction(self._member)
+
+
+def _has_ended(reader: object) -> bool:
+    if isinstance(reader, threading.Thread):
+        return reader not in threading.enumerate()
+    return isinstance(reader, asyncio.Task) and reader.done()
 
 
 @contextmanager

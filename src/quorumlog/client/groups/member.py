@@ -129,15 +129,11 @@ class MemberOptions(Generic[V]):
     rejoin_ms: int
     reader: ReaderOptions[V]
     follow: bool
+    may_loop: bool = True
+    """False: the program has not passed ``auto_commit_s``, which then applies only to ``work``."""
     has_on_revoked: bool = False
     topic: str = ""
     """Empty for a list of topics, or a prefix."""
-
-    def __post_init__(self) -> None:
-        if self.auto_commit_s is not None and not 0.01 <= self.auto_commit_s <= _IDLE_S:
-            raise InvalidArgument(
-                f"auto_commit_s must be 0.01 to {_IDLE_S:g}, or None, not {self.auto_commit_s}"
-            )
 
 
 class Rebalance(NamedTuple):
@@ -177,7 +173,8 @@ class Member(Generic[V]):
         generation: grows when records that the program has got can no longer be committed.
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
-        commits_automatically: with ``auto_commit_s``, until :meth:`end_automatic_commits`.
+        commits_automatically: with ``auto_commit_s``, until :meth:`end_automatic_commits`. By
+            default, only while ``work`` runs.
     """
 
     def __init__(
@@ -185,7 +182,7 @@ class Member(Generic[V]):
     ) -> None:
         self.group = group
         self.options = options
-        self.commits_automatically = options.auto_commit_s is not None
+        self.commits_automatically = options.may_loop and options.auto_commit_s is not None
         self.table: AsyncTable[bytes] = AsyncTable(services.port(GROUP_TABLE + group), None)
         self.now_s = services.tables.clock.monotonic_s
         self.wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
@@ -227,8 +224,6 @@ class Member(Generic[V]):
         """It is raised once, and the member continues to try to join."""
         self._last_positions: dict[Owned, int] = {}
         """The positions when the last rebalance began."""
-        self._has_unfinished = False
-        """The program closes without having finished the last records that it got."""
         self._has_begun = False
         """The program has asked for records, or has waited for its first assignment."""
         self._knows_assignment = False
@@ -465,18 +460,14 @@ class Member(Generic[V]):
         self.step_at_s = -inf
         self.wakeup.notify()
 
-    def last_rebalance(self, has_finished: bool) -> Rebalance | None:
+    def last_rebalance(self) -> Rebalance | None:
         """What to tell the program before ``close``. It is returned only once."""
         is_unusable = self.services.readers.nodes.affinity.is_unusable
         if self._has_announced_end or self._is_closed or is_unusable:
             return None
         self._has_announced_end = True
         # Another thread or task may take records until the callback has returned.
-        self._has_unfinished = not has_finished
-        self._last_positions = {
-            each: each.reader.next_offset if has_finished else each.reader.processed_offset
-            for each in self._owned.values()
-        }
+        self._last_positions = {each: each.reader.processed_offset for each in self._owned.values()}
         self._check_lease()
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
@@ -502,11 +493,10 @@ class Member(Generic[V]):
         if self._lease is not None and not self._lease.is_valid:
             self.leave(_NOT_RENEWED)
 
-    async def close(self, *, has_finished: bool = False, has_revoked: bool = False) -> None:
+    async def close(self, *, has_revoked: bool = False) -> None:
         """Commit if that is automatic, and leave the group.
 
         Args:
-            has_finished: the program has also processed the last record that it got.
             has_revoked: its callback for :meth:`last_rebalance` has returned.
         """
         if self.services.readers.nodes.affinity.is_unusable:
@@ -516,8 +506,6 @@ class Member(Generic[V]):
         self.cursor.clear()
         self.wakeup.head_start.end()
         self._notify()
-        if has_finished:
-            self.mark_processed()
         # The task that iterates gets `Closed` and also closes, which must not cancel the commit.
         async with self._closing:
             try:
@@ -1111,11 +1099,13 @@ class Member(Generic[V]):
     def begin_work(self, work: "WorkSource", on_request: Callable[[], None]) -> None:
         self.wakeup.begin_work(work)
         self._on_request = on_request
+        self.commits_automatically |= not self.options.may_loop
 
     def end_work(self) -> None:
         """All records before the positions are finished, and their outputs are stored."""
         self.wakeup.end_work()
         self._read_during = self._on_request = None
+        self.commits_automatically &= self.options.may_loop
         for owned in self._owned.values():
             owned.redrives = {}
             if owned.finished.edges or owned.committed_finished.edges:
@@ -1168,9 +1158,9 @@ class Member(Generic[V]):
         try:
             if self._lost or self._lease is None:
                 raise AssignmentLost(self.group)
-            if self._has_unfinished and outputs is None:  # a call from the last `on_revoked`
-                owned = self._owned.values()
-                return await self._store({each: each.reader.processed_offset for each in owned})
+            if self._has_announced_end and outputs is None:
+                # A call from the last `on_revoked`, which also runs after an error in a record.
+                return await self._store({it: _known_finished(it) for it in self._owned.values()})
             self.mark_processed()
             positions = {each: each.reader.next_offset for each in self._owned.values()}
             moved = await self._store(positions, (), outputs)
@@ -1332,6 +1322,11 @@ async def _commit_beside(begin: Callable[[], AsyncTransaction[bytes]], beside: B
         except ComparisonFailed as error:
             if not all(each.key.startswith(keys.LETTERS) for each in error.failed):
                 raise
+
+
+def _known_finished(owned: Owned) -> int:
+    """The position after the records that the program has committed, or has read past."""
+    return max(owned.reader.processed_offset, min(owned.requested, owned.reader.next_offset))
 
 
 def _place_of(reader: PartitionReader[Any]) -> TopicPartition:

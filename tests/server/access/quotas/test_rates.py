@@ -196,7 +196,10 @@ async def test_leases_groups_and_operators_do_not_wait_behind_a_flood(cluster, c
     await client.create_topic("a.t")
     await send(client, "a.t", [b"1", b"2"])
     table = client.table("a.settings")
-    async with await table.lease(0.5) as lease, client.group_consumer("a.t", "a.g") as member:
+    async with (
+        await table.lease(0.5) as lease,
+        client.group_consumer("a.t", "a.g", auto_commit_s=5) as member,
+    ):
         await anext(member)
         await client.set_quota("prefix:a.", write_bytes_s=1024, requests_s=1)
         await table.put("k", KIB * 100)

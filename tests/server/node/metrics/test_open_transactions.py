@@ -317,7 +317,7 @@ async def test_lags_and_the_last_records_leave_aborted_ones_out(tmp_path):
         for outcome in (Outcome.ABORT, Outcome.COMMIT, Outcome.ABORT):
             await writer.send(*[outcome.name.encode()] * (3 if outcome is Outcome.COMMIT else 20))
             await writer.end(outcome)
-        async with client.consumer("t", group="g", follow=False) as consumer:
+        async with client.consumer("t", group="g", follow=False, auto_commit_s=5) as consumer:
             assert len([record async for record in consumer]) == 3
 
         for position, lag in ((0, 3), (23, 0)):

@@ -51,8 +51,11 @@ async def use_everything(client):
     await client.create_topic("t", partitions=3, exist_ok=True)
     async with client.producer("t") as producer:
         await producer.send_many([b"value"] * 10)
-    async with client.group_consumer("t", "g") as consumer, client.queue("t", "q") as queue:
-        await anext(consumer)
+    async with (
+        client.group_consumer("t", "g", auto_commit_s=None) as consumer,
+        client.queue("t", "q") as queue,
+    ):
+        await consumer.commit(await anext(consumer))
         await (await anext(queue)).reject("bad")
     await client.commit_checkpoint("t", "c", {0: 0})
     async with client.lock("lock"):

@@ -226,7 +226,10 @@ def test_a_table_works_after_the_repair_and_repeats_no_revision(path, accident):
 
 def test_a_group_continues_with_the_new_records_after_a_lost_end(path):
     def consume() -> list[bytes]:
-        with connect(path) as client, client.group_consumer("orders", "g", follow=False) as member:
+        with (
+            connect(path) as client,
+            client.group_consumer("orders", "g", follow=False, auto_commit_s=5) as member,
+        ):
             return [record.value for record in member]
 
     assert len(consume()) == COUNT
