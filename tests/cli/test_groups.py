@@ -1,8 +1,10 @@
 """``group``, ``queue``, ``dead-letters``, ``consume --group`` and ``work``, with a real node."""
 
+import errno
 import io
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -194,6 +196,59 @@ def test_records_that_a_closed_pipe_has_refused_are_not_committed(
         patch.setattr(sys, "stderr", sys.stderr)  # click replaces it
         assert cli("consume b --group piped").code == 0
     assert cli("consume b --group piped --output raw").out == "12"
+
+
+def consume_into(cli: Cli, monkeypatch, line: str, read) -> None:
+    """Run the command with a pipe as its output, whose other end ``read`` gets in a thread."""
+
+    def run_reader() -> None:
+        with open(reader, "rb") as pipe:
+            read(pipe)
+
+    reader, writer = os.pipe()
+    thread = threading.Thread(target=run_reader)
+    thread.start()
+    with open(writer, "w") as pipe, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", pipe)
+        patch.setattr(sys, "stderr", sys.stderr)  # click replaces it
+        assert cli(line).code == 0
+    thread.join()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what a pipe holds")
+@pytest.mark.parametrize("option", ["group", "checkpoint"])
+def test_only_what_the_reader_of_a_pipe_has_taken_is_committed(
+    cli: Cli, client: Client, monkeypatch, option: str
+) -> None:
+    topic, lines = f"head-{option}", [b"%d\n" % number for number in range(100)]
+    client.create_topic(topic)
+    client.append_at(topic, 0, 0, [line.strip() for line in lines])
+    command, taken = f"consume {topic} --{option} {topic}", []
+    # As `head -1` does, this reader empties the pipe, and uses one line.
+    consume_into(cli, monkeypatch, command, lambda pipe: taken.append(pipe.readline()))
+    consume_into(cli, monkeypatch, command, lambda pipe: select.select([pipe], [], []))
+    consume_into(cli, monkeypatch, command, taken.extend)
+    assert taken == [lines[0], *lines]
+    assert cli(command) == Outcome(0, "", "")
+
+
+@pytest.mark.parametrize("option", ["group", "checkpoint"])
+def test_records_in_a_file_are_committed_only_when_they_are_durable(
+    cli: Cli, client: Client, monkeypatch, tmp_path, option: str
+) -> None:
+    def fsync(descriptor: int, real=os.fsync) -> None:
+        if descriptor == file.fileno():
+            raise OSError(errno.EIO, "the disk has failed")
+        real(descriptor)
+
+    topic = f"file-{option}"
+    fill(client, topic, [b"1"])
+    command = f"consume {topic} --{option} {topic}"
+    with open(tmp_path / "out", "w") as file, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", file)
+        patch.setattr(os, "fsync", fsync)
+        assert cli(command).code == 1
+    assert cli(command).out == "1\n"
 
 
 @pytest.mark.long

@@ -1,10 +1,14 @@
 """Prints the output of commands: tables, JSON and errors."""
 
 import codecs
+import errno
 import io
 import json
+import os
 import re
+import stat
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -14,6 +18,10 @@ from quorumlog.client.reports.documents import error_document
 
 _MAX_PADDED_WIDTH: Final = 100
 """A longer cell does not widen its column, or one long name would be paid for in every row."""
+
+_FIRST_PIPE_CHECK_S: Final = 0.00005
+_PIPE_CHECK_S: Final = 0.02
+"""No call waits for a pipe to become empty, so it is checked at growing intervals."""
 
 _LINE_BREAK: Final = re.compile(r"[\t\r\n]\s*")
 
@@ -56,6 +64,57 @@ def print_bytes(data: bytes) -> None:
         # With PYTHONUNBUFFERED, a signal ends a write early.
         rest = rest[out.write(rest) :]
     out.flush()
+
+
+def hand_over(data: bytes) -> None:
+    """Write ``data`` to stdout, and return when the reader of a pipe has taken all of it.
+
+    A reader such as ``head`` takes all that a pipe has, and drops what it does not need. So the
+    last line is written only when the pipe is empty: a reader that comes back for it has used the
+    earlier ones.
+
+    Raises:
+        BrokenPipeError: the reader has exited before that.
+    """
+    if sys.platform == "win32" or not stat.S_ISFIFO(_stdout_mode()):
+        print_bytes(data)
+        return
+    last_at = data.rfind(b"\n", 0, -1) + 1 if data.endswith(b"\n") else len(data) - 1
+    for part in (data[:last_at], data[last_at:]):
+        print_bytes(part)
+        _wait_until_read(sys.stdout.fileno())
+
+
+def sync_stdout() -> None:
+    """Make the output durable if it is a file, so that no commit outlives its records."""
+    if stat.S_ISREG(_stdout_mode()):
+        os.fsync(sys.stdout.fileno())
+
+
+def _stdout_mode() -> int:
+    try:
+        return os.fstat(sys.stdout.fileno()).st_mode
+    except io.UnsupportedOperation:  # a program that runs the command has replaced the stream
+        return 0
+
+
+def _wait_until_read(pipe: int) -> None:
+    """Only Linux tells the writer how much a pipe holds. Other systems report an empty one."""
+    import fcntl  # not at the top: Windows has no such modules
+    import select
+    import termios
+
+    closing = select.poll()
+    closing.register(pipe, select.POLLERR)
+    delay_s = _FIRST_PIPE_CHECK_S
+    while True:
+        is_closed = bool(closing.poll(0))  # first, because a reader may take the rest and exit
+        if not any(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4))):
+            return
+        if is_closed:
+            raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
+        time.sleep(delay_s)
+        delay_s = min(2 * delay_s, _PIPE_CHECK_S)
 
 
 def print_line(text: str) -> None:

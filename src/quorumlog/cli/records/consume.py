@@ -42,7 +42,14 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.files.export.csv import CsvFieldsOutput, CsvOutput
 from quorumlog.cli.files.export.output import LineOutput, Output
 from quorumlog.cli.files.rows import Notify
-from quorumlog.cli.output import escaped_json, print_bytes, print_error, print_note
+from quorumlog.cli.output import (
+    escaped_json,
+    hand_over,
+    print_bytes,
+    print_error,
+    print_note,
+    sync_stdout,
+)
 from quorumlog.cli.positions import (
     Position,
     absolute,
@@ -52,7 +59,7 @@ from quorumlog.cli.positions import (
     resolve,
 )
 from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
-from quorumlog.errors import InvalidArgument, OffsetOutOfRange
+from quorumlog.errors import AssignmentLost, InvalidArgument, OffsetOutOfRange
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
@@ -79,6 +86,7 @@ class _Format:
         types: the type of Arrow for each field that --type names.
         escapes: whether CSV changes text that a spreadsheet would run as a formula.
         notify: prints a note, unless it has printed the same one before.
+        write: writes bytes to stdout. If their records will be committed, it waits for the reader.
     """
 
     name: str
@@ -86,6 +94,7 @@ class _Format:
     types: Mapping[str, Any]
     escapes: bool
     notify: Notify
+    write: Callable[[bytes], None]
 
     @property
     def is_deferred(self) -> bool:
@@ -207,13 +216,17 @@ def consume(
     Each partition is printed in order. Without --follow or --count, the command exits at the end of
     the log; with --group, once the group has read the records that existed when the command
     started. On SIGTERM, a group member commits, leaves the group and exits with 0.
+
+    With --group or --checkpoint, records are committed only when the reader of a pipe has taken
+    them. After `| head`, the next run prints the last ones again: use --count instead.
     """
     if context.json and output not in ("csv", "parquet"):
         output = "json"
     _check_reading_options()
     _check_output_options(output)
     notify = cache(partial(print_note, as_json=context.json))
-    format = _Format(output, fields, _parse_types(types), not no_escape, notify)
+    write = print_bytes if group is None and checkpoint is None else hand_over
+    format = _Format(output, fields, _parse_types(types), not no_escape, notify, write)
     if group is not None:
         try:
             _consume_in_group(context, topic, group, absolute(start), format, count, follow)
@@ -235,6 +248,7 @@ def consume(
             checkpoint=checkpoint,
             fencing_token=fencing_token,
             topic_id=topic_id,
+            auto_commit_s=None,
             **filters,
         )
         async with consumer:
@@ -243,6 +257,7 @@ def consume(
             commits = checkpoint is not None and not format.is_deferred
             await _print_in_format(consumer, format, count, follow=follow, commits=commits)
             if checkpoint is not None:
+                sync_stdout()
                 await consumer.commit()
 
     with_client(context, work)
@@ -360,7 +375,7 @@ def _open_output(format: _Format, cleanup: ExitStack) -> Output:
     from quorumlog.cli.files.export.parquet import ParquetFieldsOutput, ParquetOutput
 
     if not format.has_fields:
-        return ParquetOutput(print_bytes)
+        return ParquetOutput(format.write)
     spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # closed by cleanup
     return ParquetFieldsOutput(spool, format.types, format.notify)
 
@@ -377,7 +392,7 @@ def _print_records(format: _Format, data: bytes) -> None:
     """Write whole records to stdout. A terminal would obey the control characters that a producer
     has put into them, so it gets escapes, unless the format is raw."""
     if not sys.stdout.isatty() or format.name == "raw":
-        print_bytes(data)
+        format.write(data)
     elif format.name == "json":
         print_bytes(escaped_json(data.decode()).encode())
     else:
@@ -400,7 +415,7 @@ def _marked_on_failure(output: Output) -> Iterator[None]:
 
 
 async def _print(consumer: "Consumer", output: Output, count: int | None, commits: bool) -> None:
-    """Print ``count`` records, or all. A commit covers only records that were flushed.
+    """Print ``count`` records, or all. A commit covers only records that the output has taken.
 
     With ``commits``, it commits the checkpoint every second. The caller commits at the end.
     """
@@ -408,6 +423,7 @@ async def _print(consumer: "Consumer", output: Output, count: int | None, commit
     commit_at_s = now() + _COMMIT_INTERVAL_S
     while count != 0:
         if commits and now() >= commit_at_s:
+            sync_stdout()
             await consumer.commit()
             commit_at_s = now() + _COMMIT_INTERVAL_S
         timeout_s = max(commit_at_s - now(), 0) if commits else None
@@ -433,7 +449,8 @@ def _consume_in_group(
 ) -> None:
     """Print in this thread, so that a slow reader of the output does not cost the partitions.
 
-    The consumer commits records only after the next ones were asked for, so after their flush.
+    The consumer commits records only after the next ones were asked for, so after the output has
+    taken them.
     """
     stop = threading.Event()
 
@@ -460,8 +477,12 @@ def _consume_in_group(
         while count != 0 and not (stop.is_set() or (is_done and is_done())):
             records = _next_records(consumer, min(count or _GROUP_RECORDS, _GROUP_RECORDS))
             target.add(records)
+            if records:
+                sync_stdout()
             if count is not None:
                 count -= len(records)
+        with suppress(AssignmentLost):  # the next owner prints the last records again
+            consumer.commit()
 
 
 def _next_records(
