@@ -236,7 +236,7 @@ def test_the_commit_of_a_record_moves_back_only_with_rewind(case, rewind):
 
 
 def test_a_close_after_stop_commits(case):
-    consumer = case.open(follow=True)
+    consumer = case.open(auto_commit_s=5, follow=True)
     first = next(consumer)
     assert not consumer.is_stopped
     consumer.stop()
