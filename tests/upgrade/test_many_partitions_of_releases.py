@@ -40,14 +40,17 @@ with Client(sys.argv[1]) as client:
     with client.producer("t") as producer:
         for partition in range(PARTITIONS):
             producer.send_many(backlog, partition=partition)
-    groups = [{"group": "g"}] if sys.argv[2] == "True" else []
-    for options in ({"follow": False}, {"prefetch_bytes": 2**20}, *groups):
+    kinds = {"follow": False}, {"prefetch_bytes": 2**20}
+    consumers = [client.consumer("t", start="earliest", **each) for each in kinds]
+    if sys.argv[2] == "True":
+        consumers.append(client.group_consumer("t", "g", auto_commit_s=5))
+    for consumer in consumers:
         found = [[] for _ in range(PARTITIONS)]
-        with client.consumer("t", start="earliest", **options) as consumer:
+        with consumer:
             for _ in range(PARTITIONS * (3 + len(backlog))):
                 record = next(consumer)
                 found[record.partition].append(record.value)
-        assert found == [[b"%d" % each] * 3 + backlog for each in range(PARTITIONS)], options
+        assert found == [[b"%d" % each] * 3 + backlog for each in range(PARTITIONS)], consumer
 """
 
 
