@@ -1,9 +1,9 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release 67d5dfed
+    git worktree add ../release cda8b605
     cp tests/upgrade/*.py ../release/tests/upgrade
     PYTHONPATH=$PWD/../release/src:$PWD/../release:$PWD/../release/tests \\
-        python -P -m upgrade.make_data tests/upgrade/data-0.7.tar.xz
+        python -P -m upgrade.make_data tests/upgrade/data-0.8.tar.xz
 
 So the examples and ``tests/support`` are those of the release too, because the present ones need
 the present package.
@@ -136,6 +136,12 @@ async def main(target: Path) -> None:
 
             await asyncio.to_thread(write_indexes, root / "indexes")
             await asyncio.to_thread(write_groups, root / "groups")
+        if release >= (0, 8):
+            from upgrade.make_marks import write_marks
+            from upgrade.make_tags import write_tags
+
+            await asyncio.to_thread(write_tags, root / "tags")
+            await asyncio.to_thread(write_marks, root / "marks")
         archive(root, target)
 
 

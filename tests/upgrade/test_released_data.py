@@ -23,9 +23,9 @@ from upgrade.release import extract_data
         "0.1",
         *(
             pytest.param(each, marks=pytest.mark.slow)
-            for each in ("0.2", "0.3", "0.4", "0.5", "0.6")
+            for each in ("0.2", "0.3", "0.4", "0.5", "0.6", "0.7")
         ),
-        "0.7",
+        "0.8",
     ]
 )
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:

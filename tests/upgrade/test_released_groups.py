@@ -1,6 +1,6 @@
 """This release keeps the finished ranges and the groups' dead letters that release 0.7 added.
 
-``make_groups.py`` has written them with the code of that release.
+``make_groups.py`` has written them with the code of that release, and of each later one.
 """
 
 import pytest
@@ -14,7 +14,7 @@ from upgrade.release import extract_data
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=["0.7"])
+@pytest.fixture(params=[pytest.param("0.7", marks=pytest.mark.slow), "0.8"])
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "groups"

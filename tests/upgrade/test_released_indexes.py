@@ -26,9 +26,14 @@ from upgrade.opening import running_node
 from upgrade.release import extract_data
 
 
-@pytest.fixture(params=["0.7"])
-def data(request, tmp_path):
-    extract_data(request.param, tmp_path)
+@pytest.fixture(params=[pytest.param("0.7", marks=pytest.mark.slow), "0.8"])
+def release(request):
+    return request.param
+
+
+@pytest.fixture
+def data(release, tmp_path):
+    extract_data(release, tmp_path)
     (tmp_path / "indexes/keys.toml").chmod(0o600)
     return tmp_path / "indexes"
 
@@ -70,14 +75,15 @@ def test_the_archive_has_each_format_that_the_release_added(data):
         assert (STREAMS[0].encode() in first.read_bytes()) == is_plain
 
 
-def test_every_row_of_every_run_is_read(data):
+def test_every_row_of_every_run_is_read(data, release):
     kinds, has_pages = set(), False
     for directory in [each for each in data.iterdir() if each.is_dir()]:
         for path in directory.rglob("*.run"):
             found = rows_in(path, keys_of(data, directory.name))
             kinds |= {name[:1] for name in found}
             has_pages |= any(isinstance(value, LongValue) for value in found.values())
-    assert kinds == {rows.KEY, rows.ID, rows.LABEL, rows.REMOVED}
+    later = set() if release == "0.7" else {rows.CHECKED}
+    assert kinds == {rows.KEY, rows.ID, rows.LABEL, rows.REMOVED, *later}
     assert has_pages
 
 

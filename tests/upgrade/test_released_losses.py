@@ -21,7 +21,9 @@ pytestmark = pytest.mark.long
 LOSS_MARK = b"\0lost 1"
 
 
-@pytest.fixture(params=[pytest.param("0.6", marks=pytest.mark.slow), "0.7"])
+@pytest.fixture(
+    params=[*(pytest.param(each, marks=pytest.mark.slow) for each in ("0.6", "0.7")), "0.8"]
+)
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "losses"

@@ -33,7 +33,8 @@ pytestmark = pytest.mark.long
     params=[
         pytest.param("0.5", marks=pytest.mark.slow),
         pytest.param("0.6", marks=pytest.mark.slow),
-        "0.7",
+        pytest.param("0.7", marks=pytest.mark.slow),
+        "0.8",
     ]
 )
 def data(request, tmp_path):
