@@ -113,9 +113,8 @@ cluster: setup ## The tests with real processes only
 	$(PYTEST) -q tests/cluster
 
 .PHONY: compatibility
-compatibility: setup ## Run the last release's tests and older releases' programs against this code: RELEASE=0.5, ONLY=tests/client/, SHARE=1/18, LIST=1
-	PYTHONPATH=tests $(BIN)/python -m compatibility $(if $(RELEASE),--release=$(RELEASE)) $(ONE_SHARE) $(if $(LIST),--list) \
-		$(if $(ONLY),--only='$(ONLY)') -q -n $(JOBS) --dist worksteal --timeout 600 $(PYTEST_FLAGS)
+compatibility: setup ## Check the programs and names in the last release's user docs against this code
+	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 600 tests/compatibility
 
 .PHONY: comparison
 comparison: setup ## Run Kafka clients against a real Kafka and against quorumlog, and compare what they see

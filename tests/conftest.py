@@ -40,8 +40,8 @@ settings.register_profile("same", derandomize=True, deadline=None)
 settings.register_profile("explore", print_blob=True, deadline=None)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "same"))
 
-collect_ignore = ["browser"]
-"""These need Chromium: ``make console`` names the folder."""
+collect_ignore = ["browser", "compatibility"]
+"""``make console``, which needs Chromium, and ``make compatibility`` name these folders."""
 
 _END_S = 30
 """Time between the time limit of a test and the end of its process."""

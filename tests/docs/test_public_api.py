@@ -2,7 +2,6 @@
 
 import ast
 import inspect
-import json
 import re
 from functools import cache
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from compatibility.names import released
 from docs.examples import ROOT
 from tools.python_api import exported
 
@@ -80,10 +80,10 @@ def test_what_calls_return_is_exported():
     assert {path: names for path, names in found.items() if names} == {}
 
 
+@pytest.mark.long
 def test_a_new_public_member_is_described():
     """An internal member needs an underscore, also if other modules use it."""
-    surface = json.loads((ROOT / "tests/upgrade/surface-0.2.json").read_text())["python"]
-    released = {tuple(path.split(".")[-2:]) for path in surface}
+    known = {tuple(path.split(".")[-2:]) for path in released()}
     parts = [ROOT / "docs" / part for part in ("guides", "operations", "reference")]
     manual = "\n".join(page.read_text("utf-8") for part in parts for page in part.glob("*.md"))
     described = set(re.findall(r"[.`](\w+)", manual))
@@ -92,7 +92,7 @@ def test_a_new_public_member_is_described():
         for kind in CLASSES
         if not issubclass(kind, BaseException)
         for name in members(kind).keys() - described
-        if (kind.__name__, name) not in released
+        if (kind.__name__, name) not in known
         and not any(
             re.search(rf"\b{name}[:,`]", f"{base.__doc__} {base.__init__.__doc__}")
             for base in own_bases(kind)

@@ -66,7 +66,6 @@ MAIN_PATHS: Final = (
     "docs/test_generated_pages.py",
     "docs/test_links.py",
     "harness/test_risks.py",
-    "upgrade/test_surface.py",
 )
 """A bug here affects most users."""
 

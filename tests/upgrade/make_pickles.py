@@ -28,7 +28,7 @@ from uuid import UUID
 
 import quorumlog
 from upgrade.make_data import Ledger
-from upgrade.surface import public_objects
+from upgrade.public_objects import public_objects
 
 RELEASE = tuple(map(int, quorumlog.__version__.split(".")[:2]))
 CLASSES = {kind.__name__: kind for kind in public_objects().values() if isinstance(kind, type)}

@@ -14,7 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 
 import quorumlog
-from upgrade.surface import public_objects
+from upgrade.public_objects import public_objects
 
 ROOT = Path(__file__).parents[2]
 SOURCES = ("api", "discovery", "log", "replication", "src")
