@@ -131,6 +131,8 @@ class Compactor:
             LogFenced, Closed
         """
         with self._disk_errors():
+            # The log already counts such a segment as clean, so no pass would come back to it.
+            self._context.log.maintenance.finish_replacement()
             if isinstance(order, PurgeOrder):
                 return self._purge(order, retention or Retention())
             segments = self._context.log.segments()
@@ -144,6 +146,7 @@ class Compactor:
         Raises as :meth:`run`, and Closed if it is stopped."""
         log, clock = self._context.log, self._context.clock
         with self._disk_errors():
+            log.maintenance.finish_replacement()
             while True:
                 segments = log.segments()
                 plan = plan_now(segments, log.commit_floor, clock.wall_ms(), self._full_at)

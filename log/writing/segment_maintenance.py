@@ -277,6 +277,19 @@ class SegmentMaintenance:
             if is_mine:
                 self._lock.release()
 
+    def has_obsolete_files(self) -> bool:
+        """Whether a segment that has left the log may still have its file. A segment leaves the log
+        first, so ask this after reading the segments. Reads nothing from disk."""
+        with self._state.lock:
+            return self._unfinished is not None or bool(self._to_remove)
+
+    def finish_replacement(self) -> None:
+        """Finish a replacement that an error has interrupted, if any. Raises as :meth:`replace`."""
+        if self._unfinished is not None:
+            with self._lock:
+                self._state.check_usable()
+                self._finish_replacement()
+
     def holds(self, info: SegmentInfo) -> bool:
         """Whether a segment is still in the log, neither deleted nor replaced."""
         with self._state.lock:

@@ -261,8 +261,11 @@ class CleanPoints:
         self._send(leader, replica.group, answer.encode())
 
     async def _awaited_clean_point(self, replica: Replica, awaited: int) -> Offset:
-        """The clean point, but below ``awaited`` while the journal may have earlier records."""
+        """The clean point, but below ``awaited`` while the journal or the file of a replaced
+        segment may have earlier records."""
         clean_point = await _clean_point(replica)
+        if awaited and replica.log.maintenance.has_obsolete_files():
+            clean_point = Offset(0)
         if clean_point < awaited:
             self.on_awaited()
         journaled = self._journal.first_offset_of(replica.group)

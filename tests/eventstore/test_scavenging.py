@@ -1,16 +1,21 @@
 """Scavenging on request, and what the readers that were stopped meanwhile get afterwards."""
 
+import errno
 import shutil
 import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from queue import Queue
+from threading import Event
 
 import pytest
 
 import quorumlog
 from quorumlog import Compaction
-from quorumlog.errors import InvalidArgument, OffsetOutOfRange, Unavailable, WrongExpectedVersion
+from quorumlog.errors import InvalidArgument, OffsetOutOfRange, StorageError, Unavailable, WrongExpectedVersion
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner
+from quorumlog.log.writing import segment_maintenance
+from quorumlog.server.admin import scavenging
 from support.key_indexes import contents_of
 
 pytestmark = pytest.mark.long
@@ -119,6 +124,49 @@ def test_deleted_events_leave_the_files_and_all_others_stay(place):
     assert (place.has("secret one"), place.has("secret two")) == (False, True)
     assert subscribed(place.store, 0) == [(0, "secret two"), (1, "kept"), (1, None)]
     assert place.add("again") == 2
+
+
+def test_scavenging_is_not_complete_before_the_old_file_is_replaced(directory, monkeypatch):
+    progress, replace_segments = scavenging.progress, segment_maintenance.replace_segments
+    is_replacing, answers, before_the_rename = Event(), Queue(), []
+
+    async def noted_progress(*arguments):
+        counts = is_replacing.is_set()
+        answer = await progress(*arguments)
+        if counts:
+            answers.put(answer)
+        return answer
+
+    def replace_after_an_answer(*arguments):
+        if not is_replacing.is_set():
+            is_replacing.set()
+            before_the_rename.append(answers.get(timeout=60))
+        replace_segments(*arguments)
+
+    directory.add("secret")
+    directory.store.delete("cart")
+    monkeypatch.setattr(scavenging, "progress", noted_progress)
+    monkeypatch.setattr(segment_maintenance, "replace_segments", replace_after_an_answer)
+    directory.store.scavenge()
+    assert [bool(answer.cleaning) for answer in before_the_rename] == [True]
+    assert not directory.has("secret")
+
+
+def test_scavenging_finishes_a_replacement_that_has_failed(place, monkeypatch):
+    replace_segments, errors = segment_maintenance.replace_segments, [OSError(errno.EIO, "failed")]
+
+    def fail_once(*arguments):
+        if errors:
+            raise errors.pop()
+        replace_segments(*arguments)
+
+    place.add("secret")
+    place.store.delete("cart")
+    monkeypatch.setattr(segment_maintenance, "replace_segments", fail_once)
+    with suppress(StorageError):  # a node tries again by itself
+        place.store.scavenge()
+    place.store.scavenge()
+    assert (errors, place.has("secret")) == ([], False)
 
 
 def test_a_truncation_after_the_last_record_is_carried_out_or_reported(place):

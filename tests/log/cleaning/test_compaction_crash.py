@@ -302,10 +302,10 @@ def used_on(disk: SimDisk) -> int:
 
 
 @pytest.mark.long
-def test_the_next_open_finishes_a_failed_replacement() -> None:
+def test_the_next_pass_or_open_finishes_a_failed_replacement() -> None:
     """It may be the only copy of what it holds: no further pass may write over it."""
     start = prepared(first_pass, Retention())
-    blocked = 0
+    finished = 0
     for place, _, keyed, disk in crashes(start, 1):
         disk.fail_at(place, errno.EIO)
         try:
@@ -315,10 +315,12 @@ def test_the_next_open_finishes_a_failed_replacement() -> None:
             if any(name.endswith(".compacted") for name in names):
                 try:
                     keyed.compactor.run()
-                except StorageError as error:
-                    blocked += "open it again" in str(error)
+                except StorageError:
                     assert disk.list_directory("data") == names
+                else:
+                    assert not any(".compacted" in name for name in disk.list_directory("data"))
+                    finished += 1
                 keyed.check()
         disk.kill()
         finish_reopened(disk, keyed.model, keyed.clock.now_s, Retention())
-    assert blocked > 5
+    assert finished > 5
