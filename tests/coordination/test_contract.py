@@ -255,3 +255,24 @@ async def test_observers_follow_the_leader_of_an_election(client):
         await first.announce("late")
     await second.resign()
     assert await anext(observed) is None
+
+
+@everywhere
+async def test_two_holders_that_have_read_one_number_do_not_both_issue_the_next(client):
+    invoices = client.table("t1", codec=JSON)
+    for locks in (invoices, client.table("t2")):
+        await invoices.put("number", 1000)
+        paused = await locks.lock("billing").acquire()
+        its_number = (await invoices.get("number")).value + 1
+        await locks.revoke(paused.token)  # as if it had expired during a pause
+        async with locks.lock("billing") as held:
+            number = (await invoices.get("number")).value + 1
+            with pytest.raises(StaleFencingToken, match="lock has ended") as caught:
+                await invoices.put("number", its_number, fencing_token=paused.token)
+            with pytest.raises(StaleFencingToken):
+                await invoices.delete("number", fencing_token=paused.token)
+            assert caught.value.token == paused.token
+            assert (await invoices.get("number")).value == 1000
+            await invoices.put("number", number, fencing_token=held.token)
+        await paused.release()
+        assert (await invoices.get("number")).value == 1001

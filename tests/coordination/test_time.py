@@ -317,3 +317,22 @@ async def test_run_awaits_the_coroutine_that_an_async_decorator_returns(client):
         return work(leadership)
 
     assert await client.election("e").run(wrapper) is True
+
+
+@in_virtual_time
+async def test_a_write_does_not_succeed_if_the_lock_of_another_table_is_lost_meanwhile(client):
+    invoices = client.table("t1")
+    held = await client.lock("billing", ttl_s=10).acquire()
+    write = invoices._port.write
+
+    async def write_after_a_pause(*arguments):
+        block(8)
+        return await write(*arguments)
+
+    with (
+        patch.object(invoices._port, "write", write_after_a_pause),
+        pytest.raises(quorumlog.OutcomeUnknown, match="next holder"),
+    ):
+        await invoices.put("number", b"1001", fencing_token=held.token)
+    await held.release()
+    assert invoices._port.held_locks == {}

@@ -11,10 +11,16 @@ import pytest
 
 import quorumlog
 from quorumlog import Compaction
-from quorumlog.errors import InvalidArgument, OffsetOutOfRange, StorageError, Unavailable, WrongExpectedVersion
+from quorumlog.errors import (
+    InvalidArgument,
+    OffsetOutOfRange,
+    StorageError,
+    Unavailable,
+    WrongExpectedVersion,
+)
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
-from quorumlog.projections import Projection, ProjectionRunner
 from quorumlog.log.writing import segment_maintenance
+from quorumlog.projections import Projection, ProjectionRunner
 from quorumlog.server.admin import scavenging
 from support.key_indexes import contents_of
 

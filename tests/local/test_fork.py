@@ -47,6 +47,8 @@ def child():
     assert raises(WrongContext, held.holders)
     assert raises(Closed, closed_producer.send, b"")
     assert raises(Closed, closed_client.list_topics)
+    entered._lease._renewed_s -= 3600  # only the parent renews it
+    table.delete("absent", fencing_token=entered.token)
     held.__exit__(None)
     client.close()
 
@@ -64,7 +66,7 @@ other = client.producer("u")
 other.produce(b"parent", repr)
 other.flush()
 use()
-held.__enter__()
+entered = held.__enter__()
 producer.submit("in flight")
 in_child(child)
 use()

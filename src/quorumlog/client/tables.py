@@ -13,7 +13,7 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime.call_groups import CallGroups, SharedLookups
@@ -40,6 +40,9 @@ from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, che
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.ports import AcquiredLock
 
 T = TypeVar("T")
 
@@ -74,6 +77,7 @@ class TableCalls:
         self.gets = CallGroups(self._get_all, MAX_OPERATIONS)
         self.writes = SharedWrites(self._write_all, MAX_OPERATIONS)
         self.creations: SharedLookups[str, object] = SharedLookups()
+        self.held_locks: dict[int, AcquiredLock] = {}
         self._local: dict[str, str] = {}
         """By table: the replica that has answered the last local read."""
         self._avoided: dict[str, float] = {}
@@ -208,6 +212,7 @@ class ClusterTable:
         self.name = name
         self.timeout_s = calls.timeout_s
         self.owner = self._calls = calls
+        self.held_locks = calls.held_locks
         self._topic_id = ANY_TOPIC
 
     def bind(self, topic_id: TopicId) -> None:

@@ -34,7 +34,7 @@ from quorumlog._shared.tables.server import TableServer
 from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
-from quorumlog.coordination.ports import TablePort
+from quorumlog.coordination.ports import AcquiredLock, TablePort
 from quorumlog.embedded.directory import lock_directory, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import open as open_log
@@ -145,6 +145,7 @@ class _Store:
         self.tasks = Tasks()
         self.servers: dict[str, TableServer] = {}
         self.numbers: dict[str, int] = {}
+        self.held_locks: dict[int, AcquiredLock] = {}
         self._directory = directory
         self._fsync = fsync
         self._affinity = Affinity("these tables")
@@ -281,6 +282,7 @@ class _Port:
     def __init__(self, store: _Store, name: str) -> None:
         self.name = name
         self.owner = self._store = store
+        self.held_locks = store.held_locks
 
     async def open(self, *, is_cached: bool = True) -> int:
         self._store.check_open()

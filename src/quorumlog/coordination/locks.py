@@ -11,7 +11,7 @@ from quorumlog.coordination.models import Holder
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import HOLD_S
-from quorumlog.errors import LeaseEnded, LockBusy, LockLost, WrongContext
+from quorumlog.errors import LeaseEnded, LockBusy, LockLost, NotFound, WrongContext
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 
@@ -24,6 +24,11 @@ class AsyncHeldLock(AsyncLease):
     """
 
     _ENDED = LockLost
+
+    def __init__(self, port: TablePort, grant: pb.Grant, id: int, sent_s: float) -> None:
+        """Use ``lock.acquire``."""
+        self._lock_name = grant.lock
+        super().__init__(port, grant, id, sent_s)
 
     @property
     def token(self) -> int:
@@ -42,6 +47,21 @@ class AsyncHeldLock(AsyncLease):
         """Begin a transaction in the lock's table that is committed only while the lock is held."""
         values: Values[bytes] = Values(self._port.name, None)
         return AsyncTransaction(self._port, values, None).if_held(self)
+
+    async def _is_still_held(self) -> bool:
+        """Ask the table too, because a revocation shows here only with the next renewal."""
+        if not self.is_valid:
+            return False
+        request = pb.ReadLockRequest(lock=self._lock_name, lease=self.id)
+        try:
+            return bool((await self._port.read_lock(request)).holders) and self.is_valid
+        except (LeaseEnded, NotFound):
+            return False
+
+    def _abandon(self) -> "asyncio.Task[None] | None":
+        revoking = super()._abandon()
+        self._port.held_locks.pop(self.id, None)
+        return revoking
 
 
 H = TypeVar("H", bound=AsyncHeldLock)
@@ -72,6 +92,7 @@ async def acquired(kind: type[H], port: TablePort, grant: pb.Grant, timeout_s: f
         try:
             async with asyncio.timeout(None if is_holder else remaining_s):
                 if is_holder or await _waited(port, grant.lock, held):
+                    port.held_locks[held.token] = held
                     return held
         except TimeoutError:
             await held.release()

@@ -33,6 +33,20 @@ class ExternalRenewals(Protocol):
         ...
 
 
+class AcquiredLock(Protocol):
+    """A lock that the program has acquired and not released. It may be lost."""
+
+    id: int
+
+    @property
+    def _port(self) -> "TablePort": ...
+
+    @property
+    def is_valid(self) -> bool: ...
+
+    async def _is_still_held(self) -> bool: ...
+
+
 class TablePort(Protocol):
     """The calls of ``table.proto`` for one table. The port sets the fields that name the table.
 
@@ -49,6 +63,11 @@ class TablePort(Protocol):
     @property
     def owner(self) -> object:
         """The same object for all tables of one client."""
+        ...
+
+    @property
+    def held_locks(self) -> dict[int, AcquiredLock]:
+        """The locks in all tables of the client, by their fencing tokens."""
         ...
 
     async def open(self, *, is_cached: bool = True) -> int:

@@ -139,7 +139,8 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
             if_absent: only if the key does not exist.
             ttl_s: delete the key after this time.
             lease: delete the key when this lease of the table ends.
-            fencing_token: only if the key was not written with a newer token.
+            fencing_token: only if the key was not written with a newer token. The token of a lock
+                that this client has acquired is also refused as soon as the lock is lost.
 
         Raises:
             ComparisonFailed, StaleFencingToken, LeaseEnded, TableFull, InvalidArgument: nothing

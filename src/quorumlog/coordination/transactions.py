@@ -18,13 +18,16 @@ from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
-from quorumlog.coordination.ports import TablePort
+from quorumlog.coordination.ports import AcquiredLock, TablePort
 from quorumlog.errors import (
     ComparisonFailed,
     FailedComparison,
     InvalidArgument,
+    LockLost,
     NotFound,
+    OutcomeUnknown,
     QuorumlogError,
+    StaleFencingToken,
 )
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol import table_limits as limits
@@ -60,8 +63,11 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         self._command = pb.Command(request_id=uuid.uuid4().bytes)
         self._own = self._command.transaction
         self._own.SetInParent()
+        self._lock: AcquiredLock | None = None
+        """The lock whose token this has, if this client has acquired it."""
         if fencing_token is not None:
             self._own.fencing_token = checks.number("fencing_token", fencing_token)
+            self._lock = port.held_locks.get(self._own.fencing_token)
         self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
         """By the name of another table: its port, and the changes to it."""
         self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
@@ -206,7 +212,8 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
     async def _decide(self) -> pb.Result:
         """Commit, without waiting for parts that are delayed. The outbox calls this too."""
         self._is_sent = True
-        result = self._committed or await self._write()
+        lock = self._lock
+        result = self._committed or await (self._write_under(lock) if lock else self._write())
         if result.failed:
             # The leader would repeat this result for the same id.
             self._command.request_id = uuid.uuid4().bytes
@@ -214,6 +221,37 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
             raise ComparisonFailed([_failed(comparisons[f.number], f) for f in result.failed])
         self._committed = result
         return result
+
+    async def _write_under(self, lock: AcquiredLock) -> pb.Result:
+        """Write only while ``lock`` is held. The token alone stops a former holder only after its
+        successor's first write, and the successor may have read the key before that."""
+        if lock._port.name == self._port.name:
+            return await self._write_if_held(lock.id)
+        # An earlier attempt may have taken effect, and only the write can tell.
+        if not self._doubt.exists and not await lock._is_still_held():
+            raise _stale(lock.id)
+        result = await self._write()
+        if not result.failed and not lock.is_valid:
+            self._committed = result
+            raise OutcomeUnknown(
+                f"the lock with token {lock.id} was lost during a write to table "
+                f"{self._port.name!r}. The write was applied, but the next holder may have read "
+                "the old value and may overwrite the new one: acquire the lock again, and read it"
+            )
+        return result
+
+    async def _write_if_held(self, token: int) -> pb.Result:
+        if token in self._own.held:
+            return await self._write()
+        self._own.held.append(token)
+        try:
+            return await self._write()
+        except LockLost as error:
+            if error.lease != token:
+                raise
+            raise _stale(token) from None
+        finally:
+            self._own.held.remove(token)
 
     def _write(self) -> Awaitable[pb.Result]:
         if self._tables or self._records:
@@ -319,6 +357,15 @@ class Transaction(TransactionBuilder[V]):
                 transaction takes effect once.
         """
         return self._background.run_direct(self._commit())
+
+
+def _stale(token: int) -> StaleFencingToken:
+    error = StaleFencingToken(token, token + 1)  # the lowest token that a successor can have
+    error.args = (
+        f"fencing token {token} is stale, because its lock has ended. Stop writing, and acquire "
+        "the lock again to get a newer token",
+    )
+    return error
 
 
 def _put(key: str, value: bytes, ttl_s: float | None) -> pb.Change:

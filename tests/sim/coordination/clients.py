@@ -225,6 +225,8 @@ class Steps:
         if chance < 0.3:
             await held.transaction().put(OWNER, self._unique(held.id)).commit()
         elif chance < 0.7:
+            # As a process that was only given the token, so that stale writes reach the table.
+            held._port.held_locks.pop(held.token, None)
             await self._tables[OTHER].put(GUARDED, value, fencing_token=held.token)
             if chance < 0.55:
                 await self._tables[OTHER].delete(GUARDED, fencing_token=held.token)

@@ -87,7 +87,8 @@ class _Kept(KeepsFormerNames, Generic[A]):
         except BaseException:
             self._abandon()
             raise
-        if is_lost and kind is None:
+        # A forked child sees no renewals, and the lock stays with its parent.
+        if is_lost and kind is None and not self._background.runs_in_parent:
             raise self._lease._ENDED(self.id)
 
 
