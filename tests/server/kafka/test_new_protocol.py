@@ -288,6 +288,9 @@ class ClassicMember:
         self.member, self.partitions, self.leads = (-1, ""), set(), False
 
     async def rejoin(self):
+        await self.sync(await self.join())
+
+    async def join(self):
         pb = schema("join_group", 3)
         owned = encode_assignment(("orders", each) for each in self.partitions)[2:-4]
         subscription = b"\0\1\0\0\0\1\0\6orders\xff\xff\xff\xff" + owned
@@ -303,6 +306,9 @@ class ClassicMember:
         )
         assert result.error_code == Code.NONE
         self.member, self.leads = (result.generation_id, result.member_id), bool(result.members)
+        return result
+
+    async def sync(self, result):
         pb = schema("sync_group", 2)
         everything = encode_assignment(("orders", each) for each in ALL)[:-4]
         everything += struct.pack(">i", len(self.user_data)) + self.user_data
@@ -340,6 +346,31 @@ async def test_a_group_moves_to_the_new_protocol_and_back_while_it_runs(wire, cl
     assert await heartbeat(wire, old.member) == Code.REBALANCE_IN_PROGRESS
     await old.rejoin()
     assert (old.partitions, old.leads) == (ALL, True)
+
+
+def test_a_join_that_waits_while_the_group_changes_its_protocol_succeeds():
+    """librdkafka would report a refusal to its program."""
+
+    async def scenario(cluster, client):
+        await client.create_topic("orders", 4)
+        node = cluster.nodes["n1"]
+        async with wire_to(cluster, node) as wire, wire_to(cluster, node) as other_wire:
+            old, waiting, new = ClassicMember(wire), ClassicMember(other_wire), NewMember(wire, "n")
+            await old.rejoin()
+            joining = asyncio.create_task(waiting.join())
+            await asyncio.sleep(1)
+            assert not joining.done()
+            assert await new.beat() == Code.NONE
+            await waiting.sync(await joining)
+            assert (waiting.partitions, waiting.leads) == (set(), False)
+            for member in (old, old, waiting):
+                await member.rejoin()
+                await settle(new)
+            shares = [old.partitions, waiting.partitions, new.partitions]
+            assert all(shares)
+            assert sorted(each for share in shares for each in share) == sorted(ALL)
+
+    in_cluster(scenario, size=1)
 
 
 @on_one_node

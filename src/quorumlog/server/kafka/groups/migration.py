@@ -78,10 +78,25 @@ class ClassicMembers:
             members[id].assigned |= dict.fromkeys(further, 0)
             members[id].must_rejoin = bool(further) or classic.state is not State.STABLE
             taken |= further
-        classic.hand_over(now_s)
-        for member in members.values():
-            self._seated.resume(member, now_s)
-        self._seats.begin(members.values(), classic.generation)
+        joins = classic.hand_over(now_s)
+        try:
+            for member in members.values():
+                self._seated.resume(member, now_s)
+            self._seats.begin(members.values(), classic.generation)
+            # librdkafka reports a refused join to its program as an error, instead of repeating it.
+            while joins:
+                joined, reply = joins[-1]
+                self._join_again(joined, reply, now_s)
+                joins.pop()
+        finally:
+            for _, reply in joins:  # only if the table has refused a change
+                reply(rebalancing())
+
+    def _join_again(self, joined: Member, reply: Reply, now_s: float) -> None:
+        try:
+            self.join(joined, CONSUMER, False, reply, now_s)
+        except Refusal as refusal:
+            reply(refusal)
 
     def unseat_if_alone(self, now_s: float) -> None:
         """Make it a classic group again if it has only classic members. The caller stores that."""

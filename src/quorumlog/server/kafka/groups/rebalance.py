@@ -149,14 +149,20 @@ class Group:
             if not is_stable:
                 self._rebalance(now_s)
 
-    def hand_over(self, now_s: float) -> None:
-        """Give up the members, which get seats (``migration.py``). The generation stays theirs."""
+    def hand_over(self, now_s: float) -> list[tuple[Member, Reply]]:
+        """Give up the members, which get seats (``migration.py``). The generation stays theirs.
+        Returns the joins that wait, which the caller must answer."""
+        joins = []
+        if self.state is State.JOINING:
+            joins = [(self.members[id], reply) for id, reply in self._waiting.items()]
+            self._waiting = {}
         self.refuse_waiting(rebalancing(), now_s)
         if not self.members:
             self.generation += 1
         self.members, self._heard_s, self._invited = {}, {}, {}
         self.state, self._gathers_until_s = State.EMPTY, None
         self.protocol_type, self.protocol, self.leader = CONSUMER, "", ""
+        return joins
 
     def take_over(self, members: list[Member], now_s: float) -> None:
         """Continue with members that had seats. They rebalance with their own assignor."""
