@@ -147,16 +147,31 @@ def test_a_stop_neither_loses_nor_repeats_a_record(client, kind):
         begin_again(client, kind)
 
 
-def test_an_interrupted_transaction_writes_each_output_once(client):
-    def copy(consumer):
-        while True:
-            with consumer.transaction() as outputs:
-                records = consumer.getmany(10, 3)
-                for record in records:
-                    outputs.append("out", b"%d" % record.offset)
-            if outputs.is_committed and not records:
+def copy_single_records(consumer):
+    while True:
+        with consumer.transaction() as outputs:
+            records = consumer.getmany(10, 1)
+            for record in records:
+                outputs.append("out", b"%d" % record.offset)
+        if outputs.is_committed and not records:
+            return
+
+
+def copy_lists(consumer):
+    """An interruption may have dropped a list. Then the next commit is refused, and rewinds."""
+    while True:
+        records = consumer.getmany(10, 3)
+        with suppress(quorumlog.InvalidArgument), consumer.transaction(records) as outputs:
+            for record in records:
+                outputs.append("out", b"%d" % record.offset)
+        if outputs.is_committed and not records:
+            consumer.transaction().abort()  # the dropped list may have been the last
+            if consumer.position("in", 0) == COUNT:
                 return
 
+
+@pytest.mark.parametrize("copy", [copy_single_records, copy_lists])
+def test_an_interrupted_transaction_writes_each_output_once(client, copy):
     client.create_topic("out")
     with group(client, auto_commit_s=None) as consumer, client.consumer("out") as copies:
         for point in signal_points(Alarm, sample=SAMPLE):

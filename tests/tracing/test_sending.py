@@ -218,8 +218,8 @@ def test_each_output_of_a_group_continues_the_trace_of_its_input(spans, client, 
         producer.send(b"1")
         producer.send(b"2")
     consumer = client.group_consumer(topic, topic, auto_commit_s=None)
-    with consumer, consumer.transaction() as transaction:
-        for record in (next(consumer), next(consumer)):
+    with consumer, consumer.transaction(records := [next(consumer), next(consumer)]) as transaction:
+        for record in records:
             with tracing.process(record):
                 transaction.append(output, record.value)
     created = spans.named("create")

@@ -177,9 +177,7 @@ async def test_the_marks_take_no_room_in_the_transaction_of_a_program(cluster, c
     other = client.table("other")
     await other.put("first", b"")
     async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
-        for _ in range(20):
-            await anext(consumer)
-        transaction = consumer.transaction()
+        transaction = consumer.transaction([await anext(consumer) for _ in range(20)])
         for number in range(980):
             transaction.put_in(other, str(number), b"")
         await transaction.commit()

@@ -353,7 +353,7 @@ def test_a_group_whose_commits_or_outputs_are_lost_stops_until_it_is_reset(doome
         async def copy():
             async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
                 while records := await consumer.getmany(timeout_s=2.0):
-                    async with consumer.transaction() as transaction:
+                    async with consumer.transaction(records) as transaction:
                         for record in records:
                             transaction.append("out", record.value)
 

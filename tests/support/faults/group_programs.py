@@ -153,7 +153,7 @@ class Program(ABC):
         self, consumer: GroupConsumer[bytes], records: Sequence[ConsumedRecord[bytes]]
     ) -> None:
         if self.group == COPIERS:
-            transaction = consumer.transaction()
+            transaction = consumer.transaction(records)
             for record in records:
                 transaction.append(COPIES, record.value, partition=record.offset % COPY_PARTITIONS)
             try:

@@ -31,6 +31,7 @@ from quorumlog.eventstore import Event, NewEvent
 _WORKERS = 8
 _PAUSE_S = 0.1
 """The mean time between two writes of one kind. It leaves the nodes time to start."""
+_NAMES_INPUTS = tuple(map(int, quorumlog.__version__.split(".")[:2])) >= (0, 9)
 
 
 def note(*values: object) -> None:
@@ -125,7 +126,9 @@ class Load:
             while self.is_running:
                 with tolerating("copy"):
                     if records := await member.getmany(0.2):
-                        outputs = member.transaction()
+                        outputs = (
+                            member.transaction(records) if _NAMES_INPUTS else member.transaction()
+                        )
                         for record in records:
                             outputs.append("copies", record.value, partition=record.partition)
                         await outputs.commit()

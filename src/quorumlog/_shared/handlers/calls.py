@@ -15,7 +15,7 @@ from quorumlog._shared.handlers.lots import Lot, Run, part_of
 from quorumlog._shared.handlers.options import HANDLER, RecordOptions
 from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog._shared.handlers.source import Source
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.tracing import hooks
 
 SLICE_S: Final = 0.005
@@ -145,6 +145,11 @@ class Call:
         """Begin no further input."""
         self._until_s = -inf
 
+    def leave_unhandled(self) -> None:
+        """Its present input is not handled, even if the handler returns."""
+        self.handled_limit = min(self.handled_limit, self.handled_count)
+        self.end_slice()
+
     def run(self, handler: Callable[[Any], object]) -> None:
         """Call a plain function, in the present thread."""
         outputs, stop = self.outputs, self._stop
@@ -160,6 +165,8 @@ class Call:
                         result = handler(each)
                 if result is not None:
                     self._check(callables.ran, callables.joined(result))
+                if outputs.uncommitted:
+                    raise _transaction_failure(outputs)
                 outputs.input_index += 1
                 if cursor.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
                     break
@@ -194,6 +201,8 @@ class Call:
                 # A handler that catches its cancellation returns without having finished.
                 if self.is_cut_off or affinity.forks() != forks:
                     break
+                if outputs.uncommitted:
+                    raise _transaction_failure(outputs)
                 outputs.input_index += 1
                 if cursor.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
                     break
@@ -210,6 +219,16 @@ class Call:
         except ConfigError:
             self.is_refused = True
             raise
+
+
+def _transaction_failure(outputs: HandlerOutputs) -> Exception:
+    """For a handler that has returned without the commit of a transaction."""
+    if (caught := next(iter(outputs.uncommitted.values()))) is not None:
+        return caught
+    return InvalidArgument(
+        "the handler has aborted its transaction, or has returned without committing it: to "
+        "finish a record without outputs, commit an empty transaction, or begin none"
+    )
 
 
 def _records_of(lot: Lot, source: Source) -> tuple[list[Any], BaseException | None]:

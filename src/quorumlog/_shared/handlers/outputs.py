@@ -4,7 +4,7 @@ A producer may belong to another client, and so end its outputs in another threa
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -56,14 +56,17 @@ class HandlerOutputs:
         input_index: the number of inputs for which the handler has returned.
         is_open: False once the handler has ended. Tasks that it has left behind add nothing.
         watch: for the records that it may have produced outside its context.
+        uncommitted: the transactions that it has begun and not committed, by their records. Each
+            has the exception that has ended it, if there is one.
     """
 
-    __slots__ = ("_outputs", "input_index", "is_open", "watch")
+    __slots__ = ("_outputs", "input_index", "is_open", "uncommitted", "watch")
 
     def __init__(self) -> None:
         self.input_index = 0
         self.is_open = True
         self.watch: Watch | None = None
+        self.uncommitted: dict[Hashable, Exception | None] = {}
         self._outputs: list[Output] = []
 
     @property

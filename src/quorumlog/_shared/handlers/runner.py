@@ -265,42 +265,61 @@ class RecordRunner:
         task.add_done_callback(self._readers.remove)
         return task
 
-    async def finish_current(self) -> None:
-        """Count the input of the calling handler as finished, for a transaction that commits it.
+    # -- transactions --------------------------------------------------------------------------
+
+    def current_input(self) -> tuple[list[Any], int]:
+        """The records of the calling handler, and how many of them are committed.
+
+        Raises:
+            InvalidArgument: the caller cannot have a transaction. The work ends.
+            AssignmentLost: the call has ended.
+        """
+        call = self._current_call()
+        start = call.outputs.input_index * call.input_size
+        return call.current_records, max(call.committed_count - start, 0)
+
+    async def finish_current(self, count: int) -> None:
+        """Finish the next ``count`` records of the calling handler, for a transaction that commits
+        them.
 
         Raises:
             AssignmentLost: the input, or an earlier one, will be delivered again.
         """
-        outputs = current_outputs.get()
-        with self._dispatcher:
-            call = next((each for each in self._calls if each.outputs is outputs), None)
-            if self._options.concurrency > 1 or outputs is None:
-                error = InvalidArgument(
-                    "during `work`, a transaction must be in the handler, with concurrency=1: it "
-                    "commits all earlier records too"
-                )
-                for each in self._calls:  # a thread pool of the program does not tell its call
-                    each.is_refused = True
-                self._refuse_transaction(call)
-                self.end(error)
-                raise error
-        if call is not None:
-            await self._until(self._is_one_call_left, None)
-            await self._wait_for_outputs(call)
-            await self._wait_for_strays(call)
-            call.watch_strays()
+        call = self._current_call()
+        await self._until(self._is_one_call_left, None)
+        await self._wait_for_outputs(call)
+        await self._wait_for_strays(call)
+        call.watch_strays()
         has_failed = self._error is not None or self._source.is_lost
-        if call is None or call.is_cut_off or call.has_lost_strays or has_failed:
-            self._refuse_transaction(call)
+        if call.is_cut_off or call.has_lost_strays or has_failed:
+            call.leave_unhandled()
             raise AssignmentLost(self._source.group or "")
-        call.committed_count = (outputs.input_index + 1) * call.input_size
-        self._finish(call, 0, call.committed_count)
+        start = call.committed_count
+        call.committed_count = max(start, call.outputs.input_index * call.input_size) + count
+        self._finish(call, start, call.committed_count)
 
-    def _refuse_transaction(self, call: Call | None) -> None:
-        """The ``with`` block hides the error, so the handler returns as if it had finished."""
-        if call is not None:
-            call.handled_limit = min(call.handled_limit, call.handled_count)
-            call.end_slice()
+    def refuse_transaction(self, error: Exception) -> None:
+        """End the work, even if the handler catches ``error``."""
+        with self._dispatcher:
+            for call in self._calls:  # a thread pool of the program does not tell its call
+                call.is_refused = True
+                call.leave_unhandled()
+            self.end(error)
+
+    def _current_call(self) -> Call:
+        outputs = current_outputs.get()
+        if self._options.concurrency > 1 or outputs is None:
+            error = InvalidArgument(
+                "during `work`, a transaction must be in the handler, with concurrency=1: it "
+                "commits all earlier records too"
+            )
+            self.refuse_transaction(error)
+            raise error
+        with self._dispatcher:
+            for call in self._calls:
+                if call.outputs is outputs and outputs.is_open:
+                    return call
+        raise AssignmentLost(self._source.group or "")
 
     # -- reading and committing ----------------------------------------------------------------
 
@@ -582,8 +601,9 @@ class RecordRunner:
         if source.is_lost and judgement.is_outage:
             return _Step.CONTINUE
         is_committed = call.committed_count > index
-        if call.has_lost_strays and not (call.is_refused or is_committed):
-            # The lane returns to an earlier record, which must not be charged with this error.
+        has_rest = index < call.committed_count < index + call.input_size and not source.is_lost
+        if (has_rest or (call.has_lost_strays and not is_committed)) and not call.is_refused:
+            # The next call begins with another record, which must not be charged with this error.
             self._reports.failed(call, index, error)
             may_retry = (self._goes_on or blame is Blame.NOT_NOW) and not judgement.ends_work
             if may_retry or isinstance(error, AssignmentLost):  # that of a refused transaction

@@ -42,20 +42,22 @@ class SyncGroupTransaction(Outputs):
     ``with`` commits at the end of the block. ``AsyncGroupTransaction`` describes the failures.
     """
 
-    def __init__(self, member: Member[Any], background: BackgroundLoop) -> None:
+    def __init__(
+        self, member: Member[Any], records: Finished | None, background: BackgroundLoop
+    ) -> None:
         """Use ``consumer.transaction``."""
-        super().__init__(member)
+        super().__init__(member, records)
         self._background = background
 
     def __enter__(self) -> Self:
         self._note_open()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        self._background.run(self._end(kind))
+    def __exit__(self, kind: type[BaseException] | None, *error: Any) -> None:
+        self._background.run(self._end(kind, error[0] if error else None))
 
     def commit(self) -> dict[TopicPartition, int]:
-        """Write the outputs, and the positions after all records that the consumer has returned.
+        """Write the outputs, and the positions after the records that this is for.
 
         After any error, the consumer continues at the positions that the group has. So the program
         can just continue to read, and each output is written once.
@@ -68,7 +70,8 @@ class SyncGroupTransaction(Outputs):
         return self._background.run(self._commit())
 
     def abort(self) -> None:
-        """Write nothing. The consumer continues at the positions that the group has."""
+        """Write nothing. A loop continues at the positions that the group has. In ``work``, the
+        call of the handler fails."""
         self._note_open()
         self._background.run(self._abort())
 
@@ -195,11 +198,16 @@ class SyncGroupConsumer(SyncRecordSource[V]):
     def _call(self, rebalance: Rebalance) -> None:
         callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
-    def transaction(self) -> SyncGroupTransaction:
-        """Begin outputs that are committed together with the positions. Outside of ``work``, it
+    def transaction(self, records: Finished | None = None) -> SyncGroupTransaction:
+        """Begin outputs that are committed together with ``records``. Outside of ``work``, it
         needs ``auto_commit_s=None``. Choose this if each output must be written exactly once.
+
+        Args:
+            records: a record, a batch, or a list of them. The commit raises InvalidArgument if it
+                would pass an earlier record that is not committed. None: the records of the
+                calling handler, or in a loop the only record that is not committed.
         """
-        return SyncGroupTransaction(self._member, self._background)
+        return SyncGroupTransaction(self._member, records, self._background)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 

@@ -49,11 +49,11 @@ class GroupTransaction(Outputs):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        await self._end(kind)
+    async def __aexit__(self, kind: type[BaseException] | None, *error: Any) -> None:
+        await self._end(kind, error[0] if error else None)
 
     async def commit(self) -> dict[TopicPartition, int]:
-        """Write the outputs, and the positions after all records that the consumer has returned.
+        """Write the outputs, and the positions after the records that this is for.
 
         After any error, the consumer continues at the positions that the group has. So the program
         can just continue to read, and each output is written once.
@@ -65,7 +65,8 @@ class GroupTransaction(Outputs):
         return await self._commit()
 
     async def abort(self) -> None:
-        """Write nothing. The consumer continues at the positions that the group has."""
+        """Write nothing. A loop continues at the positions that the group has. In ``work``, the
+        call of the handler fails."""
         await self._abort()
 
 
@@ -355,10 +356,16 @@ class GroupConsumer(RecordSource[V]):
             return await self._member.commit()
         return await self._member.commit_offsets(offsets_after(records), rewind=rewind)
 
-    def transaction(self) -> GroupTransaction:
-        """Begin outputs that are committed together with the positions. Outside of ``work``, it
-        needs ``auto_commit_s=None``. Choose this if each output must be written exactly once."""
-        return GroupTransaction(self._member)
+    def transaction(self, records: Finished | None = None) -> GroupTransaction:
+        """Begin outputs that are committed together with ``records``. Outside of ``work``, it
+        needs ``auto_commit_s=None``. Choose this if each output must be written exactly once.
+
+        Args:
+            records: a record, a batch, or a list of them. The commit raises InvalidArgument if it
+                would pass an earlier record that is not committed. None: the records of the
+                calling handler, or in a loop the only record that is not committed.
+        """
+        return GroupTransaction(self._member, records)
 
 
 def _has_ended(reader: object) -> bool:

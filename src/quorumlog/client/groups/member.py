@@ -38,6 +38,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 from weakref import ref
@@ -54,6 +55,7 @@ from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.groups import joining, missing_positions, older_members
 from quorumlog.client.groups.ends import GroupEnds
+from quorumlog.client.groups.inputs import Inputs
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     RETRY_S,
@@ -188,6 +190,8 @@ class Member(Generic[V]):
         self.wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
         self.cursor: RecordCursor[V] = self.wakeup.cursor
         self._has_open_transaction = self.is_at_end = False
+        self._is_rewound = False
+        """The last records that the program has got will come again, and it has not read since."""
         self._on_request: Callable[[], None] | None = None
         """Tells ``work`` that an operator has redriven records, or wants one skipped."""
         self._unchecked: dict[Owned, None] = {}
@@ -696,6 +700,7 @@ class Member(Generic[V]):
         Call this only when the program has finished all records that it got.
         """
         cursor, loop = self.cursor, asyncio.get_running_loop()
+        self._is_rewound = False
         self._has_begun = True
         self._readers.rotation.mark_processed()
         cursor.clear()
@@ -743,6 +748,10 @@ class Member(Generic[V]):
             raise outage
         moving = () if self._rebalance is None else self._rebalance.partitions
         if pages := self._readers.next_pages(max_records, self.options.reader.max_bytes, moving):
+            if self.work is None and not self.commits_automatically:
+                for page in pages:
+                    owned = self._owned[TopicPartition(page.topic, page.partition)]
+                    owned.uncommitted.add(page.page, page.position.returned)
             self.cursor.fill(pages)
             return True
         if self._rebalance is not None:
@@ -954,10 +963,13 @@ class Member(Generic[V]):
             )
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
-        offset = self._readers.limit_seek(place, offset)
+        self.continue_at(owned, self._readers.limit_seek(place, offset))
+
+    def continue_at(self, owned: Owned, offset: int) -> None:
+        """Deliver all records from ``offset`` on, even if they are finished."""
         self._check_again(owned, offset)
         owned.finished = NO_RANGES
-        self._readers.seek(place, offset)
+        self._readers.seek(owned.place, offset)
 
     def _check_again(self, owned: Owned, offset: int) -> None:
         """A partition continues at ``offset``, which does not follow its last record."""
@@ -1056,7 +1068,9 @@ class Member(Generic[V]):
         self._readers.move(place, offset)
 
     def _note_move(self, place: TopicPartition) -> None:
-        self._owned[place].reader = self._readers.readers[place]
+        owned, reader = self._owned[place], self._readers.readers[place]
+        owned.uncommitted.note_moved(owned.reader.next_offset, reader.next_offset)
+        owned.reader = reader
         self.is_at_end = False
         self._notify()
 
@@ -1141,14 +1155,16 @@ class Member(Generic[V]):
             for owned in [each for each in self._owned.values() if each.is_uncommitted]:
                 self.move(owned.place, owned.committed)
                 self.generation += 1
+                self._is_rewound = True
             for place in self._owned:
                 self.wakeup.streams.note_seek(place)
         self.known_generation = self.generation
 
     async def commit(
-        self, outputs: AsyncTransaction[bytes] | None = None
+        self, outputs: AsyncTransaction[bytes] | None = None, inputs: Inputs | None = None
     ) -> dict[TopicPartition, int]:
-        """Commit the positions after the records that were returned, together with ``outputs``."""
+        """Commit the positions after ``inputs``, or after the records that were returned, together
+        with ``outputs``."""
         await self.open()
         if outputs is not None and self.wakeup.streams.unfinished is not None:
             # The outputs are refused, so their inputs must be delivered again.
@@ -1162,7 +1178,9 @@ class Member(Generic[V]):
                 # A call from the last `on_revoked`, which also runs after an error in a record.
                 return await self._store({it: _known_finished(it) for it in self._owned.values()})
             self.mark_processed()
-            positions = {each: each.reader.next_offset for each in self._owned.values()}
+            if outputs is not None and self.work is None:
+                self._check_inputs(inputs)
+            positions = self._pass_records(inputs)
             moved = await self._store(positions, (), outputs)
             if outputs is not None and self.work is None:  # `work` commits at intervals
                 marked = [it for it in self._owned.values() if it.marks != it.committed_marks]
@@ -1171,6 +1189,49 @@ class Member(Generic[V]):
             return moved
         finally:
             self.known_generation = self.generation
+
+    def _check_inputs(self, inputs: Inputs | None) -> None:
+        """Raise, and rewind, unless a transaction of a loop commits exactly its own records."""
+        try:
+            if inputs is None:
+                self._check_one_input()
+            for place, spans in (inputs or {}).items():
+                self._check_topic(place.topic)
+                owned = self._owned.get(place)
+                if owned is None or max(each.stop for each in spans) > owned.reader.next_offset:
+                    raise AssignmentLost(self.group)  # they will be delivered again
+                owned.check_inputs(spans)
+        except QuorumlogError:
+            self.rewind()
+            raise
+
+    def _check_one_input(self) -> None:
+        if self._is_rewound:
+            raise AssignmentLost(self.group)
+        returned = (
+            offset
+            for each in self._owned.values()
+            for offset in each.uncommitted.before(each.reader.next_offset)
+        )
+        if len(list(islice(returned, 2))) > 1:
+            raise InvalidArgument(
+                "the consumer has returned several records since its last commit, and this "
+                "transaction does not say which of them it is for: write "
+                "`consumer.transaction(record)` or `consumer.transaction(records)`"
+            )
+
+    def _pass_records(self, inputs: Inputs | None) -> dict[Owned, int]:
+        """Count ``inputs``, or all returned records, as committed. Returns their positions."""
+        if inputs is None:
+            stops = {each: each.reader.next_offset for each in self._owned.values()}
+        else:
+            stops = {self._owned[at]: max(it.stop for it in spans) for at, spans in inputs.items()}
+        positions = {}
+        for owned, stop in stops.items():
+            owned.uncommitted.note_committed(stop)
+            position = owned.reader.next_offset
+            positions[owned] = next(owned.uncommitted.before(position), position)
+        return positions
 
     async def commit_with(self, places: Collection[TopicPartition], beside: Beside) -> None:
         """Commit what ``work`` has finished in a few partitions, in one transaction."""
@@ -1199,6 +1260,7 @@ class Member(Generic[V]):
                 # After a rebalance or a seek, the record may be delivered again.
                 if owned is None or offset > owned.reader.next_offset:
                     continue
+                owned.uncommitted.note_committed(offset)
                 if rewind:
                     positions[owned] = owned.reader.skip_removed(offset)
                 elif offset > owned.committed:

@@ -1,13 +1,16 @@
 """A partition that a member of a consumer group owns, and what a commit stores for it."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.groups.inputs import Uncommitted
 from quorumlog.client.groups.joining import position_key
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.finished_ranges import (
     NO_RANGES,
@@ -43,6 +46,7 @@ class Owned:
             ``committed_marks``. Unless ``has_all_marks``, release 0.7 may have written more.
         repetition: the next records that may have dead letters, which their commit ends.
         redrives: the redriven records that ``work`` is delivering. Each commit stores what is left.
+        uncommitted: the records of a loop that a transaction must not pass without their outputs.
     """
 
     place: TopicPartition
@@ -62,10 +66,29 @@ class Owned:
     has_all_marks: bool = False
     repetition: "Repetition | None" = None
     redrives: "dict[str, Progress]" = field(default_factory=dict)
+    uncommitted: Uncommitted = field(default_factory=Uncommitted)
+
+    def __post_init__(self) -> None:
+        self.uncommitted.note_committed(self.committed)
 
     @property
     def is_uncommitted(self) -> bool:
         return self.reader.next_offset != self.reader.skip_removed(self.committed)
+
+    def check_inputs(self, spans: Sequence[range]) -> None:
+        """Raise InvalidArgument unless ``spans`` have the first uncommitted records."""
+        where = f"{self.place.topic}/{self.place.partition}"
+        if spans[0].start < self.uncommitted.start:
+            raise InvalidArgument(
+                f"record {where}@{spans[0].start} is committed already: write all outputs of a "
+                "record in one transaction"
+            )
+        if (omitted := self.uncommitted.first_omitted(spans)) is not None:
+            raise InvalidArgument(
+                f"this transaction would also commit the earlier record {where}@{omitted}, which "
+                "it is not for: if that needs no outputs, pass it to `transaction` too, or first "
+                "call `consumer.commit(record)`"
+            )
 
     def note_letter(self, record: ConsumedRecord[Any]) -> None:
         self.marks = (self.marks or NO_MARKS).with_letter(record.offset, record.timestamp_ms)
