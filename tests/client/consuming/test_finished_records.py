@@ -183,23 +183,23 @@ def test_no_close_commits_unless_on_revoked_has_returned(client, end):
 
 
 @KINDS
-def test_a_named_record_is_not_committed_if_only_a_callback_got_its_failure(client, kind):
+@pytest.mark.parametrize("is_named", [False, True])
+def test_no_record_is_committed_if_only_a_callback_got_a_failure(client, kind, is_named):
     client.create_topic("out")
     client.fence("out", 0, 2)
     producer = client.producer("out", fencing_token=1)
     with kind(client, auto_commit_s=None) as consumer:
         next(consumer)
         producer.produce(b"", on_delivery=id)
-        consumer.commit()
-        producer.produce(b"", on_delivery=id)
         with pytest.raises(StaleFencingToken):
             producer.flush()
-        consumer.commit(next(consumer))
+        consumer.commit()
+        record = next(consumer)
         producer.produce(b"", on_delivery=id)
         with pytest.raises(StaleFencingToken):
-            consumer.commit(next(consumer))
+            consumer.commit(record if is_named else None)
     producer.abort()
-    assert committed(client) == 2
+    assert committed(client) == 1
 
 
 @KINDS

@@ -305,22 +305,27 @@ Finished = (
 """The argument of ``commit``: the records that a program has finished."""
 
 
-def offsets_after(records: Finished) -> dict[str, dict[int, int]]:
-    """Return the offset after the newest of ``records``, by topic and partition."""
+def spans_of(records: Finished) -> Iterator[tuple[str, int, range]]:
+    """The topic, partition and offsets of each record or batch."""
     items: Collection[object] = [records]
     # No iterator: the event loop would run it, and it may read a synchronous consumer.
     if isinstance(records, Collection) and not isinstance(records, ConsumedRecord | str | bytes):
         items = records
-    offsets: dict[str, dict[int, int]] = {}
     for item in items:
         if isinstance(item, ConsumedRecord):
-            after = item.offset + 1
+            yield item.topic, item.partition, range(item.offset, item.offset + 1)
         elif isinstance(item, ConsumedBatch):
-            after = item.next_offset
+            yield item.topic, item.partition, range(item.start, item.next_offset)
         else:
             raise checks.wrong_type(
                 "records", "a consumed record or batch, or a list of them", item
             )
-        in_topic = offsets.setdefault(item.topic, {})
-        in_topic[item.partition] = max(after, in_topic.get(item.partition, 0))
+
+
+def offsets_after(records: Finished) -> dict[str, dict[int, int]]:
+    """Return the offset after the newest of ``records``, by topic and partition."""
+    offsets: dict[str, dict[int, int]] = {}
+    for topic, partition, span in spans_of(records):
+        in_topic = offsets.setdefault(topic, {})
+        in_topic[partition] = max(span.stop, in_topic.get(partition, 0))
     return offsets

@@ -493,7 +493,6 @@ class Consumer(StandaloneSource[V]):
 
     async def _commit(self, records: Finished | None, rewind: bool) -> dict[int, int]:
         self._outputs.skip_flushed()
-        self._outputs.trusts_callbacks &= records is None
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)

@@ -263,7 +263,6 @@ class MultiTopicConsumer(StandaloneSource[V]):
     async def _commit(self, records: Finished | None, rewind: bool) -> dict[str, dict[int, int]]:
         for consumer in self._consumers.values():
             consumer._outputs.skip_flushed()
-            consumer._outputs.trusts_callbacks &= records is None
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)

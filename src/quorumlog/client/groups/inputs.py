@@ -8,15 +8,13 @@ compaction and Kafka transactions leave offsets without a record.
 from array import array
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Final
 
-from quorumlog._base.runtime import checks
-from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
+from quorumlog.client.consuming.consumed import Finished, spans_of
 from quorumlog.client.groups.models import TopicPartition
-from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log.format.batch import HEAD_FLAGS_AT, SPARSE
 from quorumlog.log.format.page import Page
@@ -31,20 +29,9 @@ Inputs = Mapping[TopicPartition, Sequence[range]]
 
 
 def inputs_of(records: Finished) -> Inputs:
-    items: Collection[object] = [records]
-    if isinstance(records, Collection) and not isinstance(records, ConsumedRecord | str | bytes):
-        items = records
     inputs: dict[TopicPartition, list[range]] = {}
-    for item in items:
-        if isinstance(item, ConsumedRecord):
-            span = range(item.offset, item.offset + 1)
-        elif isinstance(item, ConsumedBatch):
-            span = range(item.start, item.next_offset)
-        else:
-            raise checks.wrong_type(
-                "records", "a consumed record or batch, or a list of them", item
-            )
-        inputs.setdefault(TopicPartition(item.topic, item.partition), []).append(span)
+    for topic, partition, span in spans_of(records):
+        inputs.setdefault(TopicPartition(topic, partition), []).append(span)
     return {place: sorted(spans, key=attrgetter("start")) for place, spans in inputs.items()}
 
 

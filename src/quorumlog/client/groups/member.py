@@ -1247,7 +1247,6 @@ class Member(Generic[V]):
         for topic in offsets:
             self._check_topic(topic)
         self.end_automatic_commits()
-        self._outputs.trusts_callbacks = False
         await self.open()
         self.wakeup.streams.check_may_commit()
         self._outputs.skip_flushed()

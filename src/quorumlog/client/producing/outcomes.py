@@ -141,9 +141,9 @@ class Outcomes:
         barrier = self._barrier
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
             self._losses.note_lost(without_callback, error)
-            barrier.note_lost(without_callback, error, producer)
-        if with_callback := len(batch.callbacks) - without_callback:
-            barrier.called_back.note_lost(with_callback, error, producer)
+        if batch.callbacks:
+            # A callback cannot keep a commit from passing the input of its record.
+            barrier.note_lost(len(batch.callbacks), error, producer)
         strays: list[Output] = []
         if any(not isinstance(it, Output) for it in batch.callbacks.values()):
             strays.append(Output(producer))
