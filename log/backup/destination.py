@@ -21,9 +21,8 @@ from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.log.backup.privacy import keep_private
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.segments.paths import parent_of
+from quorumlog.log.segments.paths import MANIFEST_NAME, parent_of
 
-MANIFEST_NAME: Final = "backup.json"
 LOCK_NAME: Final = "backup.lock"
 """Locked during the backup. It also identifies a directory that a backup created."""
 

@@ -12,7 +12,7 @@ from quorumlog._base.ports import Disk
 from quorumlog._base.quoting import command_line, shell_word
 from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import UnusableDirectory
-from quorumlog.log.backup.destination import MANIFEST_NAME
+from quorumlog.log.segments.paths import MANIFEST_NAME
 from quorumlog.protocol.directory_address import spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 
@@ -53,14 +53,26 @@ def restored_otherwise(path: str, kind: BackupKind, target: str) -> UnusableDire
         advice = f"run `{command_line('quorumlog cluster restore {} {}', path, target)}`"
     elif kind is BackupKind.DATA:
         advice = (
-            "a copy that `client.backup` has made needs no restore, and `quorumlog topic list "
-            f"--server {shell_word(spelling_of(path))}` opens it"
+            f"`quorumlog topic list --server {shell_word(spelling_of(path))}` opens it. If "
+            "client.backup has made it, restore it alone, with quorumlog.restore_node or the "
+            "command restore"
         )
     else:
         advice = f"run `{command_line('quorumlog restore {} {}', path, target)}`"
     if kind is BackupKind.NODE:
         advice += ", and name the backups of the other nodes too"
     return UnusableDirectory(f"{path} is {kind.value}: {advice}")
+
+
+def way_to_write(path: str) -> str:
+    """Return the advice for a program or a node that would write to the backup in ``path``."""
+    command = command_line("quorumlog restore {} {}", path, f"{path}-restored")
+    return f"run `{command}`, and use that directory"
+
+
+def opened_for_writing(path: str) -> UnusableDirectory:
+    """Return the error for a node or a table that cannot run without changing the backup."""
+    return UnusableDirectory(f"{path} is a backup, which must not change: {way_to_write(path)}")
 
 
 def check_verifiable(disk: Disk, path: str, *, expects_cluster: bool) -> None:

@@ -5,9 +5,16 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog._base.runtime.logger import get_logger
+from quorumlog.errors import UnusableDirectory
 from quorumlog.types import subclassable
 
 _log = get_logger(__name__)
+
+_MAX_NAMED: Final = 10
+
+USE_CLUSTER_BACKUP: Final = "Use `quorumlog cluster backup`, which copies all records"
+USE_BUCKET: Final = "Restore the backup of the node with --partition and --object-storage"
+USE_ANOTHER_BACKUP: Final = "Restore another backup"
 
 
 @subclassable
@@ -40,9 +47,25 @@ def lost_from_backup(name: str, backed_up: range, found: range) -> list[LeftOut]
     return [each for each in (before, after) if each.start_offset < each.end_offset]
 
 
+def check_accepted(left_out: Sequence[LeftOut], way_out: str, *, allow_missing: bool) -> None:
+    """Raise UnusableDirectory if a copy would lack records, unless the caller has accepted that.
+    Call this before the copy gets its name. ``way_out`` tells how to get a complete one."""
+    if left_out and not allow_missing:
+        raise incomplete([*map(str, left_out)], way_out)
+    warn_of(left_out)
+
+
+def incomplete(lines: Sequence[str], way_out: str) -> UnusableDirectory:
+    """Return the error for a copy that would have the faults in ``lines``."""
+    more = f"; and {len(lines) - _MAX_NAMED} more" if len(lines) > _MAX_NAMED else ""
+    return UnusableDirectory(
+        f"nothing was written, because the result would be incomplete: "
+        f"{'; '.join(lines[:_MAX_NAMED])}{more}. {way_out}, or accept the loss with "
+        "--allow-missing (allow_missing=True in Python)"
+    )
+
+
 def warn_of(left_out: Sequence[LeftOut]) -> None:
-    """Log a warning for each range. Call this before the result of a backup or restore appears. A
-    program that was written for an earlier release does not look for ``left_out`` in the result.
-    """
+    """Log each range whose loss the caller has accepted, or that the result does not need."""
     for each in left_out:
         _log.warning("records_left_out", records=str(each))

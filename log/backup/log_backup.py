@@ -4,7 +4,7 @@ A backup is a copy of the log's directory with a *manifest*, which says what was
 Both directions take the same steps: ``LogCopy`` fills a temporary directory, and ``Destination``
 gives it the name of the target when it is complete.
 
-A backup can be opened and written like any log. So a new backup replaces an earlier one only if
+Earlier releases let a program write to a backup. So a new backup replaces an earlier one only if
 that is of the same source, and still ends where its manifest says. The source also has to have all
 that the earlier one has (``replacing.py``).
 """
@@ -17,9 +17,15 @@ from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.quoting import command_line
 from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
-from quorumlog.log.backup.left_out import LeftOut, lost_from_backup, warn_of
+from quorumlog.log.backup.left_out import (
+    USE_ANOTHER_BACKUP,
+    LeftOut,
+    check_accepted,
+    lost_from_backup,
+)
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
+from quorumlog.log.cleaning.record_ages import mark_restored
 from quorumlog.log.journal.beside_node import place_of
 from quorumlog.log.ownership import is_member
 from quorumlog.log.replica.journal_reading import JournalReading
@@ -95,6 +101,8 @@ def restore_log(
     backup: str,
     target: str,
     complete: Callable[[str, CopiedLog, int], CopiedLog] | None = None,
+    *,
+    allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in ``backup`` to ``target``, which must be empty or not exist. Durable on
     return.
@@ -104,7 +112,8 @@ def restore_log(
             ``target`` appears. It may append to the copy, and returns the new description.
 
     Raises:
-        UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
+        UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty. Or the
+            backup has lost records, and ``allow_missing`` is not set.
         Corrupt, IncompleteLog, StorageError, OSError
     """
     manifest = read_manifest(disk, backup)
@@ -121,10 +130,11 @@ def restore_log(
             lost = lost_from_backup(
                 backup, backed_up, range(copied.start_offset, copied.end_offset)
             )
-            warn_of(lost)
+            check_accepted(lost, USE_ANOTHER_BACKUP, allow_missing=allow_missing)
             copied = replace(copied, left_out=tuple(lost))
         if complete is not None:
             copied = complete(destination.path, copied, manifest["created_ms"])
+        mark_restored(disk, destination.path)
         destination.finish()
         return copied
 

@@ -65,6 +65,7 @@ class MaintenanceTask:
         compactor: "Compactor | None",
         clock: Clock,
         flush: Callable[[], object] | None = None,
+        restore_ms: int = 0,
     ) -> None:
         """
         Args:
@@ -73,12 +74,14 @@ class MaintenanceTask:
             compactor: the compactor of the same log. None: no compaction.
             clock: the clock that stamps the batches of the log.
             flush: flushes the log in the way of its owner. None: ``log.flush``.
+            restore_ms: the age of records counts from this time at the earliest.
         """
         self._log = log
         self._retention = retention
         self._compactor = compactor
         self._clock = clock
         self._ages = RecordAges(clock, log.end_offset, log.last_timestamp_ms)
+        self._restore_ms = restore_ms
         self._flush = flush or log.flush
         self._errors: list[QuorumlogError] = []
         self._is_rolled = False
@@ -140,7 +143,7 @@ class MaintenanceTask:
         committed = self._committed_offset(segments)
         age_s = self._retention.age_s or 0.0
         self._ages.observe(committed, age_s)
-        is_older = self._ages.by_local_clock(age_s)
+        is_older = self._ages.by_local_clock(age_s, self._restore_ms)
         find = partial(find_deletable, segments, self._retention, is_older, committed)
         expired = find()
         # A damaged log cannot be counted. Without compaction, its offsets are good enough.

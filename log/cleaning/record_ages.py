@@ -9,14 +9,20 @@ records look two days old. So an age that leads to a deletion needs a second sou
 - **Without other nodes**, time before the start of the process counts only up to a limit. If the
   wall clock was set forward, or is far ahead of the newest timestamp found at the start, it counts
   only as far as the monotonic clock confirms it.
+
+The records of a restored log have become old in their backup. So the restore leaves an empty file
+``restored``, the first open with an age limit writes its time there, and ages count from that time.
 """
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
-from quorumlog._base.ports import Clock
+from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent, should_roll
+from quorumlog.log.segments.paths import RESTORED_NAME
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
@@ -31,6 +37,23 @@ MAX_STEP_S: Final = 5.0
 _PARTS: Final = 64
 """The times at which offsets were first seen are stored with a resolution of the age divided by
 this."""
+
+
+def mark_restored(disk: Disk, directory: str) -> None:
+    """Mark the embedded log in ``directory`` as restored, durably."""
+    replace_file(disk, f"{directory}/{RESTORED_NAME}", b"")
+
+
+def first_use_ms(disk: Disk, directory: str, now_ms: int) -> int:
+    """Return when this was first called for a restored log. 0: the log was not restored."""
+    path = f"{directory}/{RESTORED_NAME}"
+    if not disk.exists(path):
+        return 0
+    with suppress(OSError, ValueError):
+        return int(read_file(disk, path))
+    with suppress(OSError):  # the next open tries again, and the records stay longer
+        replace_file(disk, path, b"%d" % now_ms)
+    return now_ms
 
 
 class SteadyClock:
@@ -117,11 +140,13 @@ class RecordAges:
         youngest_ms = now_ms - age_s * 1000
         return lambda segment: segment.last_timestamp_ms < youngest_ms or is_known(segment)
 
-    def by_local_clock(self, age_s: float) -> IsOlder:
+    def by_local_clock(self, age_s: float, restore_ms: int = 0) -> IsOlder:
         """A function that uses timestamps as far as the clocks of this machine confirm each
-        other."""
+        other. No record counts as older than ``restore_ms``."""
         is_known = self.by_monotonic_clock(age_s)
         now_ms = self._steady.wall_ms()
+        if restore_ms and now_ms - restore_ms <= age_s * 1000:
+            return is_known
         lived_s = self._clock.monotonic_s() - self._found_at_s
         found_now_ms = min(now_ms, self._found_newest_ms + (MAX_GAP_S + lived_s) * 1000)
 

@@ -18,6 +18,8 @@ from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
 from quorumlog.log.segments.paths import (
     AGGREGATES_NAME,
     LIST_NAME,
+    MANIFEST_NAME,
+    RESTORED_NAME,
     compacted_range_of,
     first_index_of,
     first_index_of_index,
@@ -42,7 +44,8 @@ _DRAFTS: Final = ("state.new", f"{HARD_STATE_NAME}.new", DRAFT_NAME)
 _KNOWN: Final = (
     AGGREGATES_NAME,
     "lock",
-    "backup.json",
+    MANIFEST_NAME,
+    RESTORED_NAME,
     "backup.lock",
     LIST_NAME,
     HARD_STATE_NAME,

@@ -25,6 +25,10 @@ CONVERSION_NAME: Final = "keys.converted-from"
 """During an unfinished conversion: the size and the time of the closed SQLite file."""
 UNFINISHED_RUN_SUFFIX: Final = ".new"
 
+MANIFEST_NAME: Final = "backup.json"
+"""It describes a backup."""
+RESTORED_NAME: Final = "restored"
+"""It marks a restored log, for its retention (``cleaning/record_ages.py``)."""
 AGGREGATES_NAME: Final = "aggregates"
 """The snapshots of an embedded event store, see :mod:`quorumlog.eventstore.aggregates.files`."""
 

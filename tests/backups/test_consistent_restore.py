@@ -373,7 +373,9 @@ def test_no_record_from_before_the_first_backup_is_left_out(backups: Path, tmp_p
     early, late = mixed(backups, tmp_path, ["inputs"])
     started_ms = json.loads((late / "backup.json").read_text())["started_ms"]
     edit_manifest(early, lambda each: each.update(started_ms=started_ms, point_ms=started_ms))
-    restored = restore_node([early, late], tmp_path / "new")
+    with pytest.raises(UnusableDirectory, match=f"{COPIERS}: moved the position.*--allow-missing"):
+        restore_node([early, late], tmp_path / "new")
+    restored = restore_node([early, late], tmp_path / "new", allow_missing=True)
     assert not restored.is_consistent
     assert "left out" not in notes_of(restored)
     assert f"{COPIERS}: moved the position in inputs/0 back from 4 to 2" in notes_of(restored)
@@ -385,6 +387,73 @@ def test_groups_begin_again_in_a_partition_that_is_missing(backups: Path, tmp_pa
     assert (restored.missing, restored.is_consistent) == (("inputs/0",), False)
     assert [note.partition(":")[0] for note in restored.notes] == [COPIERS, READERS, MAIL]
     assert all("back from 4 to 0" in note for note in restored.notes)
+
+
+async def commit_before_compaction(client: AsyncClient, offset: int) -> None:
+    table = "quorumlog-group.g"
+    async with client.group_consumer("inputs", "g", auto_commit_s=None) as consumer:
+        await anext(consumer)
+        await consumer.commit()
+    if offset > 1:
+        for value in (b"old", b"new"):
+            await client.table(table).put("key", value)
+        lags = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 0}
+        await client.alter_topic(table, config=lags)
+
+        async def is_compacted() -> bool:
+            return b"old" not in await values_of(client, table)
+
+        await until(is_compacted)
+
+
+async def commit_first_checkpoint(client: AsyncClient, offset: int) -> None:
+    if offset > 1:
+        await client.commit_checkpoint("inputs", "reader", {0: offset})
+
+
+async def commit_before_a_transaction(client: AsyncClient, offset: int) -> None:
+    async with client.group_consumer("inputs", "g", auto_commit_s=None) as consumer:
+        await anext(consumer)
+        await consumer.commit()
+    await client.table("quorumlog-group.g").transaction().append("other", b"").commit()
+
+
+async def finish_a_job_before_a_transaction(client: AsyncClient, offset: int) -> None:
+    async with client.queue("inputs", group="mail") as queue:
+        await (await anext(queue)).accept()
+    await client.table(MAIL).transaction().append("other", b"").commit()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("finish", "subject"),
+    [
+        (commit_before_compaction, "quorumlog-group.g: the committed offset in inputs/0"),
+        (commit_first_checkpoint, "inputs/0: checkpoint 'reader'"),
+        (commit_before_a_transaction, "quorumlog-group.g: the committed offset in inputs/0"),
+        (finish_a_job_before_a_transaction, f"{MAIL}: the state of its jobs"),
+    ],
+)
+async def test_progress_that_cannot_go_back_to_its_outputs_is_refused(
+    tmp_path: Path, finish: Callable[[AsyncClient, int], Any], subject: str
+) -> None:
+    async with running(tmp_path / "node") as client:
+        for topic in ("inputs", "plain", "other"):
+            await client.create_topic(topic, partitions=1)
+        for offset, name in enumerate(("early", "late"), start=1):
+            await append(client, "inputs", name.encode())
+            await append(client, "plain", name.encode())
+            await finish(client, offset)
+            await asyncio.to_thread(back_up_node, tmp_path / "node", tmp_path / name)
+    paths = mixed(tmp_path, tmp_path / "mixed", ["plain"])
+    fault = f"{subject} cannot go back to the earlier copies of plain/0"
+    with pytest.raises(UnusableDirectory, match=fault):
+        restore_node(paths, tmp_path / "new")
+    assert not (tmp_path / "new").exists()
+    accepted = restore_node(paths, tmp_path / "new", allow_missing=True)
+    assert not accepted.is_consistent
+    assert fault in notes_of(accepted)
+    assert restore_node([tmp_path / "late"], tmp_path / "whole").is_consistent
 
 
 async def transfer(client: AsyncClient, *values: bytes) -> None:
@@ -427,9 +496,8 @@ async def test_transactions_that_compaction_has_removed_are_reported(tmp_path: P
 
         await until(is_compacted)
         await asyncio.to_thread(back_up_node, old / "node", old / "late")
-    restored = restore_node(mixed(old, tmp_path, ["log"]), tmp_path / "new")
-    assert not restored.is_consistent
-    assert "log/0: may lack parts of transactions" in notes_of(restored)
+    with pytest.raises(UnusableDirectory, match="log/0: may lack parts of transactions"):
+        restore_node(mixed(old, tmp_path, ["log"]), tmp_path / "new")
 
 
 class BusyDisk(SystemDisk):

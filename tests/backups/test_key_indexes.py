@@ -46,7 +46,8 @@ def data(tmp_path):
 
 def by_client(data, copy):
     with connect(data) as client:
-        client.backup(copy)
+        client.backup(data.with_name("backup"))
+    restore_node([data.with_name("backup")], copy)
 
 
 def by_node_backup(data, copy):

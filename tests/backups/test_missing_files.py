@@ -295,7 +295,10 @@ def test_a_worker_that_is_gone_is_found_by_the_metadata(data, tmp_path):
         log.append([draft.stamp(log.next_index, log.last_term, 0, log.last_timestamp_ms)])
     log.close()
     assert "far/0" in run("log", "verify", data).out
-    assert quorumlog.back_up_node(data, tmp_path / "backup").missing == ("far/0",)
+    with pytest.raises(quorumlog.UnusableDirectory, match="far/0"):
+        quorumlog.back_up_node(data, tmp_path / "backup")
+    copied = quorumlog.back_up_node(data, tmp_path / "backup", allow_missing=True)
+    assert copied.missing == ("far/0",)
 
 
 def test_dump_and_restore_name_the_records_that_are_not_known_to_be_committed(data, tmp_path):

@@ -189,7 +189,7 @@ async def test_a_node_does_not_start_in_a_backup(tmp_path: Path) -> None:
     async with Node(config_in(tmp_path / "old")):
         back_up_node(tmp_path / "old", tmp_path / "backup")
     node = Node(config_in(tmp_path / "backup"))
-    with pytest.raises(UnusableDirectory, match=r"node\.json"):
+    with pytest.raises(UnusableDirectory, match="quorumlog restore"):
         await node.start()
     with pytest.raises(UnusableDirectory):
         restore_node([tmp_path / "old"], tmp_path / "new")

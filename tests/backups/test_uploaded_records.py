@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 from dataclasses import dataclass
 from functools import partial
@@ -66,7 +67,7 @@ async def make_site(root, **settings):
                     await producer.send(value)
                     if offset < UPLOADED:
                         await until(partial(local_log_begins_at, site, offset + 1), 60)
-    back_up_node(site["node"], site["backup"])
+    back_up_node(site["node"], site["backup"], allow_missing=True)
 
 
 def local_log_begins_at(site, offset):
@@ -121,17 +122,18 @@ def test_a_backup_names_the_records_that_it_lacks_and_is_no_success(site):
     assert (accepted.code, result["complete"]) == (0, False)
     assert result["left_out"][0]["end_offset"] == UPLOADED
     remove_states(site["node/groups/1"])
-    assert [*map(str, back_up_node(site["node"], site["new"]).left_out)] == [NAMED]
+    with pytest.raises(UnusableDirectory, match=re.escape(NAMED)):
+        back_up_node(site["node"], site["new"])
 
 
 def test_a_backup_without_the_keys_does_not_take_uploaded_records_for_deleted_ones(encrypted):
     site = encrypted
     remove_states(site["node/groups/1"])
-    (unknown,) = back_up_node(site["node"], site["new"]).left_out
+    (unknown,) = back_up_node(site["node"], site["new"], allow_missing=True).left_out
     assert str(unknown).startswith(f"Raft group 1: offsets [0, {UPLOADED}) may be only in object")
-    (unknown,) = restore_partition(site["new"], "1", site["log"]).left_out
+    (unknown,) = restore_partition(site["new"], "1", site["log"], allow_missing=True).left_out
     assert "may be only in object storage" in str(unknown)
-    with_keys = back_up_node(site["node"], site["new"], keys=site["keys.toml"])
+    with_keys = back_up_node(site["node"], site["new"], keys=site["keys.toml"], allow_missing=True)
     assert [*map(str, with_keys.left_out)] == [NAMED]
     assert "t/0" not in (site.root / "new/backup.json").read_text()
 
@@ -145,8 +147,8 @@ def test_a_restore_without_the_bucket_names_what_it_needs_of_it(site, release):
     assert f"depends on the folder {site.object_with(0).parents[2].name}" in done.out
     assert "and the old cluster's `--object-storage`" in done.out
     done = command("restore", site["backup"], site["log"], "--partition", "t/0")
-    assert (done.code, f"left out: {NAMED}" in done.out) == (1, True)
-    assert min(records_in(site["log"])) == UPLOADED
+    assert (done.code, NAMED in done.err) == (1, True)
+    assert not Path(site["log"]).exists()
     for flags in ((), ("--partition", "t/0")):
         done = command("restore", site["backup"], site["new"], *flags, "--allow-missing", "--json")
         assert NAMED in done.err
@@ -251,11 +253,10 @@ def test_the_copy_of_one_replica_says_what_it_lacks_at_each_step(site):
     done = command("backup", site["node/groups/1"], site["copy"])
     assert (done.code, lacks in done.out) == (1, True)
     done = command("restore", site["copy"], site["log"])
-    assert (done.code, lacks in done.out) == (1, True)
+    assert (done.code, lacks in done.err) == (1, True)
     import_ = partial(command, "import", site["copy"], "--topic", "t", "--data-dir", site["new"])
     done = import_()
-    assert (done.code, f"left out: {NAMED}" in done.out) == (1, True)
-    shutil.rmtree(site["new"])
+    assert (done.code, NAMED in done.err) == (1, True)
     assert import_("--allow-missing").code == 0
 
 
@@ -270,13 +271,17 @@ def test_the_log_that_an_incomplete_import_advises_is_imported_with_all_records(
 def test_python_names_what_the_copy_of_an_encrypted_replica_lacks(encrypted, release, caplog):
     site, keys = encrypted, None
     shutil.rmtree(site["backup"])
-    copied = quorumlog.backup(site["node/groups/1"], site["backup"])
+    with pytest.raises(UnusableDirectory, match="allow_missing=True"):
+        quorumlog.backup(site["node/groups/1"], site["backup"])
+    copied = quorumlog.backup(site["node/groups/1"], site["backup"], allow_missing=True)
     assert ranges(copied.left_out) == [(0, UPLOADED)]
     assert "records_left_out" in caplog.text
     if release == "0.3":
         site.edit_manifest(left_out=None)
         keys = site["keys.toml"]
-    restored = quorumlog.restore(site["backup"], site["log"], keys=keys)
+    with pytest.raises(UnusableDirectory, match="allow_missing=True"):
+        quorumlog.restore(site["backup"], site["log"], keys=keys)
+    restored = quorumlog.restore(site["backup"], site["log"], keys=keys, allow_missing=True)
     assert ranges(restored.left_out) == [(0, UPLOADED)]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -146,8 +147,13 @@ async def test_groups_queues_and_transactions_continue_on_a_cluster_restored_und
 
     with new_nodes(tmp_path / "new") as nodes:
         first = nodes[0]
-        printed = succeed([], "restore", *map(str, backups.iterdir()), str(first.data))
-        assert "warning" not in printed, printed
+        # A queue that has written a dead letter between two backups cannot go back. Its handler
+        # has no other outputs, but the restore cannot know that.
+        paths = [*map(str, backups.iterdir()), str(first.data)]
+        printed = succeed([], "restore", *paths, "--allow-missing")
+        faults = "moved the position|has parts of|may lack|not checked|lacks the|no backup"
+        assert not re.search(faults, printed), printed
+        assert ("warning" in printed) == ("cannot go back" in printed), printed
         first.start()
         first.wait_serving()
         traffic = traffic_of([first.listen], tmp_path / "new")

@@ -109,7 +109,9 @@ def test_deleted_records_with_a_forgotten_outcome_are_hidden(tmp_path):
 
 @pytest.mark.long
 def test_an_embedded_log_takes_an_open_transaction_for_aborted(copy):
-    with quorumlog.open(copy, key_index=True) as log, quorumlog.follow(copy) as follower:
+    path = copy.with_name("restored")
+    quorumlog.restore(copy, path)
+    with quorumlog.open(path, key_index=True) as log, quorumlog.follow(path) as follower:
         for read in READS.values():
             assert read(log) == read(follower) == AFTER_OPEN
         assert values(log.read(reverse=True)) == AFTER_OPEN[::-1]
@@ -126,7 +128,8 @@ def test_compaction_of_a_copy_keeps_the_last_committed_value(replica, tmp_path):
     replica.send(b"aborted", 2)
     replica.end(2, ABORT)
     replica.send(b"open", 1)
-    quorumlog.backup(replica.path, tmp_path / "copy")
+    quorumlog.backup(replica.path, tmp_path / "backup")
+    quorumlog.restore(tmp_path / "backup", tmp_path / "copy")
     compaction = quorumlog.Compaction()
     with quorumlog.open(tmp_path / "copy", segment_bytes=1024, compaction=compaction) as log:
         for _ in range(3):

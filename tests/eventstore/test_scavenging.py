@@ -70,7 +70,10 @@ class Place:
         (self.store._log if self.is_bare else self.client).backup(self.root / "backup")
         self.stack.close()
         shutil.rmtree(self.data)
-        (quorumlog.restore if self.is_bare else shutil.copytree)(self.root / "backup", self.data)
+        if self.is_bare:
+            quorumlog.restore(self.root / "backup", self.data)
+        else:
+            quorumlog.restore_node([self.root / "backup"], self.data)
         self.open()
 
     def add(self, *items, stream="cart"):

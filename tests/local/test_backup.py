@@ -52,7 +52,9 @@ async def check_backup_during_transactions(client, path):
     writing.cancel()
     await asyncio.wait([writing])
 
-    async with opened(path) as copy:
+    restored = path.with_name("restored")
+    assert (await asyncio.to_thread(quorumlog.restore_node, [path], restored)).is_consistent
+    async with opened(restored) as copy:
         last = int((await copy.table("a").get("n")).value)
         assert last >= acknowledged
         async with copy.consumer("orders") as consumer:
@@ -78,7 +80,7 @@ async def check_backup_during_transactions(client, path):
 async def test_a_backup_is_consistent_while_others_write(tmp_path, address):
     async with quorumlog.connect_async(address.format(tmp_path / "data")) as client:
         await check_backup_during_transactions(client, tmp_path / "copy")
-    assert {*os.listdir(tmp_path)} - {"data"} == {"copy"}
+    assert {*os.listdir(tmp_path)} - {"data"} == {"copy", "restored"}
     assert "archive" not in os.listdir(tmp_path / "copy")
 
 
@@ -160,8 +162,12 @@ async def test_encrypted_data_is_copied_only_with_a_key(tmp_path):
         await client.backup(tmp_path / "copy", keys=keys)
     files = [path for path in (tmp_path / "copy").rglob("*") if path.is_file()]
     assert not any(b"confidential" in path.read_bytes() for path in files)
-    async with opened(tmp_path / "copy") as copy:
-        assert (await copy.table("t").get("k")).value == b"confidential"
+    await asyncio.to_thread(
+        quorumlog.restore_node, [tmp_path / "copy"], tmp_path / "new", keys=keys
+    )
+    for name in ("copy", "new"):
+        async with opened(tmp_path / name) as copy:
+            assert (await copy.table("t").get("k")).value == b"confidential"
 
 
 @SLOW
@@ -177,8 +183,9 @@ async def test_records_in_object_storage_need_the_backup_of_a_cluster(tmp_path):
 @SLOW
 async def test_the_backup_of_a_directory_keeps_deleted_topics_only_as_a_cluster(tmp_path):
     async with quorumlog.connect_async("memory:") as client:
-        await client.backup(tmp_path / "first")
-        await client.backup(tmp_path / "second")
+        await client.backup(tmp_path / "copy")
+    for name in ("first", "second"):
+        await asyncio.to_thread(quorumlog.restore_node, [tmp_path / "copy"], tmp_path / name)
     async with opened(tmp_path / "first") as client:
         assert (await client.cluster_status()).settings.keep_deleted_s == 0
     async with client_of(tmp_path / "second") as client:

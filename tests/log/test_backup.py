@@ -15,12 +15,13 @@ import pytest
 
 import quorumlog
 from quorumlog._base.runtime.system import SystemDisk
-from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
-from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME
+from quorumlog.errors import Corrupt, UnusableDirectory
+from quorumlog.log.backup.destination import LOCK_NAME
 from quorumlog.log.backup.log_backup import back_up_log
 from quorumlog.log.backup.log_copy import LogCopy, shorten
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.log.segments.paths import MANIFEST_NAME
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import SMALL, FixedClock, append, content
 from support.waiting import wait_for
@@ -102,8 +103,10 @@ def test_writing_to_a_backup_changes_neither_the_log_nor_the_next_backup(tmp_pat
     live, copy = tmp_path / "live", tmp_path / "copy"
     fill(live)
     quorumlog.backup(live, copy)
-    with quorumlog.open(copy) as log:
+    manifest = (copy / MANIFEST_NAME).rename(tmp_path / "manifest")
+    with quorumlog.open(copy) as log:  # as earlier releases open it
         log.append(b"only here")
+    manifest.rename(copy / MANIFEST_NAME)
     before = values(copy)
     with pytest.raises(UnusableDirectory, match="written to"):
         quorumlog.backup(live, copy)
@@ -201,12 +204,14 @@ def test_a_foreign_directory_with_the_name_of_an_unfinished_backup_is_not_change
     assert len(values(tmp_path / name)) == 10
 
 
-def test_a_backup_that_is_open_is_not_replaced(tmp_path: Path) -> None:
+def test_a_reader_notices_that_its_backup_was_replaced(tmp_path: Path) -> None:
     live, copy = tmp_path / "live", tmp_path / "copy"
-    fill(live, 10)
+    fill(live)
     quorumlog.backup(live, copy)
-    with quorumlog.open(copy), pytest.raises(LogLocked):
+    with quorumlog.open(copy) as log:
         quorumlog.backup(live, copy)
+        with pytest.raises(quorumlog.DirectoryChanged):
+            list(log.read())
 
 
 @pytest.mark.parametrize("source", ["missing", "empty"])

@@ -12,7 +12,12 @@ from sim.mutant import Mutant
 
 def _uses_own_clock(is_older: Any) -> Any:
     def mutant(
-        self: PartitionAges, replica: object, limit: str, age_s: float | None, seen: object = None
+        self: PartitionAges,
+        replica: object,
+        limit: str,
+        age_s: float | None,
+        seen: object = None,
+        **_: bool,
     ) -> Any:
         """Release 0.1 does this: retention uses only the wall clock of the leader."""
         if age_s is None:

@@ -41,11 +41,15 @@ class Site:
     async def back_up(self, **options):
         return await back_up_cluster(self.calls(), self.archive, Options(**options), self.rng)
 
-    async def restore_topic(self, name, new_name, time_ms=None, keys=None, **options):
+    async def restore_topic(
+        self, name, new_name, time_ms=None, keys=None, keep_expired=False, **options
+    ):
         point = await Point.find(self.archive, keys, time_ms=time_ms, **options)
         self.announced = []
         announce = self.announced.extend
-        return await restore_topic(self.client, self.calls(), point, name, new_name, 0, announce)
+        return await restore_topic(
+            self.client, self.calls(), point, name, new_name, 0, announce, keep_expired=keep_expired
+        )
 
     async def moment(self):
         """A time between what has happened and what follows."""

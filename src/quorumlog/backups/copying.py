@@ -47,18 +47,18 @@ from quorumlog.errors import (
 )
 from quorumlog.log.backup.destination import (
     FORMAT,
-    MANIFEST_NAME,
     Destination,
     read_manifest,
     write_manifest,
 )
-from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.log.backup.left_out import USE_CLUSTER_BACKUP, LeftOut, incomplete, warn_of
 from quorumlog.log.backup.log_backup import copy_log, describe, with_commit_floor
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.config import LogConfig
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.replica.reader import ReplicaReader
+from quorumlog.log.segments.paths import MANIFEST_NAME
 from quorumlog.log.state_snapshot import (
     load_newest,
 )
@@ -85,7 +85,7 @@ _log = get_logger(__name__)
 @subclassable
 @dataclass(frozen=True, slots=True)
 class NodeBackup:
-    """The result of ``back_up_node``. Check ``left_out`` and ``skipped`` for what it is missing.
+    """The result of ``back_up_node``. With ``allow_missing``, it may lack records.
 
     Attributes:
         partitions: the number of partitions in the backup.
@@ -117,6 +117,7 @@ def back_up_node(
     target: PathArgument,
     *,
     keys: "lazy.KeyRing | PathArgument | None" = None,
+    allow_missing: bool = False,
 ) -> NodeBackup:
     """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
 
@@ -127,26 +128,25 @@ def back_up_node(
     up all nodes of a cluster: :func:`restore_node` uses the newest copy of each partition.
     Otherwise this works like :func:`quorumlog.backup`.
 
-    Records in object storage are not copied. The function logs a warning for each partition that
-    has some, and returns them as ``left_out``. ``quorumlog cluster backup`` copies them. It also
-    warns of the partitions that the node has lost or is recovering, and returns them as
-    ``skipped``.
-
     Args:
         keys: the keys of an encrypted node, or the path of their file. They serve to read its
             journal, and to tell records in object storage from deleted ones. Without them, the
             backup waits until the running node has written its journal to the segments.
+        allow_missing: make the backup even though it lacks the records in object storage
+            (``left_out``), or partitions that the node has lost or is recovering (``skipped``).
 
     Raises:
         KeyMissing: an encrypted node was killed with records in its journal, and there are no keys.
         UnusableDirectory: also if ``target`` is an earlier backup with records that the node has
-            lost. It is then unchanged.
+            lost, or if the backup would be incomplete. An earlier backup is then unchanged.
     """
     source, path = real_path("data_dir", data_dir), real_path("target", target)
     for message in omitted_key_files(source):
         _log.warning("subject_keys_omitted", remedy=message)
     with typed_errors(path):
-        return copy_node(SystemDisk(), source, path, SystemClock(), key_ring(keys))
+        return copy_node(
+            SystemDisk(), source, path, SystemClock(), key_ring(keys), allow_missing=allow_missing
+        )
 
 
 def copy_node(
@@ -156,6 +156,8 @@ def copy_node(
     clock: Clock,
     keys: "lazy.KeyRing | None" = None,
     sleep: Callable[[float], None] = time.sleep,
+    *,
+    allow_missing: bool = True,
 ) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk, clock and way to wait."""
     identity = identity_in(disk, source)
@@ -189,9 +191,11 @@ def copy_node(
         uploaded = (each for copies in workers.values() for each in copies.left_out(clock))
         # Two workers have a partition while it moves between them, so a range may come twice.
         left_out = tuple(dict.fromkeys(uploaded))
-        # Warn before the earlier backup is replaced, which may have these records.
-        warn_of(left_out)
         names = tuple(name_of(group, workers[0].copy.assignments) for group in missing)
+        if (left_out or names) and not allow_missing:
+            lost = (f"{name}: this node has lost it or is recovering it" for name in names)
+            raise incomplete([*lost, *map(str, left_out)], USE_CLUSTER_BACKUP)
+        warn_of(left_out)
         if names:
             _log.warning("partitions_left_out", partitions=", ".join(names))
         destination.finish(first)

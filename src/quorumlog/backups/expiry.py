@@ -1,8 +1,11 @@
-"""Finds the restored topics whose age limits would delete records as soon as a node has them.
+"""Finds the restored topics with records that have passed their age limits.
 
-Records keep their append times, so they age while they are in a backup. A restore keeps the
-settings of a topic, and names what they will delete. With ``--keep-expired`` it turns those limits
-off instead. Limits of size delete no more than they did in the original, and the times to live of
+Records keep their append times, so they age while they are in a backup. A restored cluster counts
+their age from the restore (``cleaning/partition_ages.py``), and the restore says when the limits
+apply again. With ``--keep-expired`` it turns those limits off instead. A running cluster cannot
+tell a restored topic from others, so the restore of one topic requires that flag.
+
+Limits of size delete no more than they did in the original, and the times to live of
 tables continue from the backup (``tables/restoring.py``).
 """
 
@@ -14,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._base.ports import Disk
 from quorumlog._base.quoting import command_line
 from quorumlog.backups.uploads import find_uploads
+from quorumlog.errors import ConfigError
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
@@ -52,16 +56,31 @@ class Expiry:
         config = self.topic.config
         effects, flags = [], []
         if self.of_records:
-            time = datetime.fromtimestamp((self.now_ms - config.retention_ms) // 1000, UTC)
-            effects.append(f"retention deletes its records from before {time:%Y-%m-%dT%H:%M:%SZ}")
+            time = self._time_after(config.retention_ms)
+            effects.append(f"retention keeps its restored records at least until {time}")
             flags += ["--retention-ms", str(config.retention_ms)]
         if self.of_tombstones:
-            effects.append("compaction may remove its tombstones")
+            time = self._time_after(config.tombstone_retention_ms)
+            effects.append(f"compaction keeps its restored tombstones at least until {time}")
             flags += ["--tombstone-retention-ms", str(config.tombstone_retention_ms)]
         if is_kept:
             command = command_line("quorumlog topic alter {}", name, options=flags)
             return f"{name}: has no age limit, and keeps expired records until you run `{command}`"
-        return f"{name}: {' and '.join(effects)} as soon as it is in use"
+        return f"{name}: {' and '.join(effects)}"
+
+    def refusal(self) -> ConfigError:
+        """Return the error for the restore of this one topic into a running cluster."""
+        lost = "retention would delete its expired records"
+        if not self.of_records:
+            lost = "compaction could remove its expired tombstones"
+        return ConfigError(
+            f"{self.topic.name} was not restored, because {lost} at once: add --keep-expired, "
+            "which turns that limit off and prints the command that sets it again"
+        )
+
+    def _time_after(self, age_ms: int) -> str:
+        time = datetime.fromtimestamp((self.now_ms + age_ms) // 1000, UTC)
+        return f"{time:%Y-%m-%dT%H:%M:%SZ}"
 
 
 def expiry_of(topic: Topic, oldest_ms: int, backup_ms: int, now_ms: int) -> Expiry | None:

@@ -40,6 +40,7 @@ and repeats the whole client state, so that the log may lose the commands before
 """
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -57,6 +58,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import parse_tally_key, tally_in
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
+from quorumlog.protocol.pending_jobs import PLACE, states_in
 from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.state import MetadataState
@@ -73,6 +75,8 @@ from quorumlog.types import RaftGroupId
 
 _POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()
 """How the keys with a position begin, in the table of a consumer group or a queue."""
+
+_PENDING: Final = keys.PENDING.encode()
 
 _IDLE_MS: Final = 60_000
 """Only the next batch stores that a batch is committed. So a last batch of this age counts as
@@ -132,6 +136,12 @@ def sender_of_part(table: int, part: pb.Part) -> int:
     return table + part.topic_id - first_group_of(TopicId(part.topic_id))
 
 
+def has_positions(topic: Topic) -> bool:
+    """Whether ``topic`` is the table of consumer groups or of a queue."""
+    is_own = topic.name.startswith((GROUP_TABLE, QUEUE_TABLE))
+    return topic.config.table and (is_own or topic.name == SHARED_GROUPS)
+
+
 class LastStart(NamedTuple):
     """The last command of a log that deletes or compacts records, and its index."""
 
@@ -150,6 +160,9 @@ class History:
         received: by sender, the revision of the last part that this partition has.
         sent: by sender and target, the revision of the last part that this table has committed.
         earlier_checkpoints: where checkpoints were at ``Moment.point_ms``, if they moved later.
+        kept_progress: the committed offsets, jobs and checkpoints that have advanced after
+            ``Moment.point_ms`` outside a transaction, and cannot go back. Each has a description
+            and the time of its last advance.
         moved_out: by the Raft group of its table, the offset before which a consumer group that
             has left this shared table has its keys there.
         last_start: the last command that deletes or compacts.
@@ -167,6 +180,7 @@ class History:
         self.received: dict[int, int] = {}
         self.sent: dict[tuple[int, int], int] = {}
         self.earlier_checkpoints: dict[str, int] = {}
+        self.kept_progress: dict[str, int] = {}
         self.moved_out: dict[int, int] = {}
         self.last_start: LastStart | None = None
         self.compacted: BatchHeader | None = None
@@ -175,9 +189,10 @@ class History:
         self._moment = moment
         self.is_shared = self.topic.config.table and self.topic.name == SHARED_GROUPS
         """Whether this is the table that many consumer groups share, each under its *scope*."""
-        is_own = self.topic.config.table and self.topic.name.startswith((GROUP_TABLE, QUEUE_TABLE))
-        self._is_group = is_own or self.is_shared
-        """Whether this table has the positions of consumer groups or of a queue."""
+        self._is_group = has_positions(self.topic)
+        self._is_queue = self._is_group and self.topic.name.startswith(QUEUE_TABLE)
+        self._jobs: dict[bytes, bytes] = {}
+        """The rows of a queue with the states of its unfinished jobs."""
         self.trace = _new_trace(self.topic, moment.oldest_ms)
         self._machine = PartitionMachine()
         """Applies the commands of the log, which gives the checkpoints and the catalog."""
@@ -289,9 +304,12 @@ class History:
         if is_client_state_command(batch.body):
             command = decode_client_state_command(batch.body)
             if isinstance(command, SetCheckpointWithRecords):
-                self.earlier_checkpoints.pop(command.name, None)
+                if self.earlier_checkpoints.pop(command.name, None) is not None:
+                    self._keep_checkpoint(header, command.name)
                 self._read_checkpoint(header, command.name, command.offset)
             elif isinstance(command, SetCheckpoint) and self._is_ahead(header):
+                if command.name not in self.client_state.checkpoints and command.offset:
+                    self._keep_checkpoint(header, command.name)  # its earlier offset is not known
                 before = self.client_state.checkpoints.get(command.name, command.offset)
                 self.earlier_checkpoints.setdefault(command.name, before)
         elif truncation_of(batch.body) is None and not is_transaction_end(batch.body):
@@ -324,13 +342,21 @@ class History:
         for name, offset in command.client_state.checkpoints.items():
             if name not in known or known[name] != offset:
                 self._read_checkpoint(header, name, offset)
+                if offset and self._is_ahead(header):
+                    self._keep_checkpoint(header, name)
+
+    def _keep_checkpoint(self, header: BatchHeader, name: str) -> None:
+        if delivery_source(name) is None:
+            self.kept_progress[f"checkpoint {name!r}"] = header.timestamp_ms
 
     # -- rows ----------------------------------------------------------------------------------
 
     def _read_rows(self, batch: Batch) -> None:
         """Read the changes of a table's keys."""
         header, moment = batch.header, self._moment
-        for key, row, *_ in decode_rows(batch, 0):
+        rows = [(key, row) for key, row, *_ in decode_rows(batch, 0)]
+        progress = self._progress_in(rows) if self._is_group and self._is_ahead(header) else []
+        for key, row in rows:
             if isinstance(self.trace, GroupTrace):
                 self._trace_row(self.trace, header, key, row)
             if key == RESTORED:
@@ -351,6 +377,42 @@ class History:
                 self._read_position(header, key, keys.number_of(row.value))
             elif self._is_group and key.startswith(keys.LETTERS.encode()):
                 self._read_tally(header, key, row.value)
+            elif self._is_queue and key.startswith(_PENDING):
+                if row.value is None:
+                    self._jobs.pop(key, None)
+                else:
+                    self._jobs[key] = row.value
+        if progress and not self._is_transaction(header, rows):
+            self.kept_progress |= dict.fromkeys(progress, header.timestamp_ms)
+
+    def _progress_in(self, rows: Sequence[tuple[bytes, Row]]) -> list[str]:
+        """Describe the inputs that the rows of one batch store as finished."""
+        # After compaction, the position of a queue may be the only trace of its finished jobs.
+        is_compacted = self.compacted is not None and self._is_ahead(self.compacted)
+        found = []
+        finished_jobs = 0
+        for key, row in rows:
+            own_key = self._without_scope(key)
+            source = Source.parse(own_key.decode(errors="replace").partition("/")[2])
+            if own_key.startswith(keys.POSITION.encode()) and (is_compacted or not self._is_queue):
+                _, before = self._positions.get(key, (None, 0))
+                if source is not None and (keys.number_of(row.value) or 0) > before:
+                    found.append(f"the committed offset in {source.topic}/{source.partition}")
+            elif own_key.startswith(keys.FINISHED.encode()) and source is not None and row.value:
+                found.append(f"the committed offset in {source.topic}/{source.partition}")
+            elif key.startswith(_PENDING):
+                finished_jobs += len(_jobs_in(self._jobs.get(key)) - _jobs_in(row.value))
+                finished_jobs += is_compacted and row.value is None
+            elif key.startswith(keys.DEAD.encode()) and row.value is not None:
+                finished_jobs -= 1  # its only output is the dead letter
+        return [*found, "the state of its jobs"] if finished_jobs > 0 else found
+
+    def _is_transaction(self, header: BatchHeader, rows: Sequence[tuple[bytes, Row]]) -> bool:
+        """Whether the batch commits a transaction, whose outputs the restore completes."""
+        commits = self.trace.commits if isinstance(self.trace, GroupTrace) else []
+        if commits and commits[-1].place.index == header.index:
+            return True
+        return any(key.startswith(PARTS) and row.value is not None for key, row in rows)
 
     def _read_tally(self, header: BatchHeader, key: bytes, value: bytes | None) -> None:
         """It precedes the commit of its records, so none is committed without its dead letter."""
@@ -414,6 +476,10 @@ def _new_trace(topic: Topic, oldest_ms: int) -> PartitionTrace | GroupTrace | Ta
     if topic.name == SHARED_GROUPS or topic.name.startswith(GROUP_TABLE):
         return GroupTrace(oldest_ms)
     return TableTrace() if topic.name == KAFKA_TRANSACTIONS else None
+
+
+def _jobs_in(chunk: bytes | None) -> set[int]:
+    return {state[PLACE] for state in states_in(chunk or b"")}
 
 
 def _before(header: BatchHeader) -> Place:

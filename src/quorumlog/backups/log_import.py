@@ -35,7 +35,7 @@ from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNod
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.log.backup.left_out import USE_BUCKET, LeftOut, check_accepted
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind
@@ -108,8 +108,8 @@ def import_logs(
             their names. With this argument, ``logs`` may be empty.
         keys: encryption keys, or the path of their file. Required if a log is encrypted. If the
             logs have different ones, pass a list. The node needs only the last of them.
-        allow_missing: has no effect. If the copy of a replica lacks records in object storage, the
-            function logs a warning, and returns them as ``left_out``.
+        allow_missing: import the copy of a replica even if it lacks records in object storage.
+            The result names them as ``left_out``.
 
     Raises:
         LogLocked: a log is open: close it, or import a backup of it.
@@ -135,6 +135,7 @@ def import_logs(
     with typed_errors(target), Destination(disk, target, originals, replaces=False) as destination:
         work = _Import(disk, SystemClock(), ring, destination.path)
         imported = work.run(sources, directories)
+        check_accepted(imported.left_out, USE_BUCKET, allow_missing=allow_missing)
         destination.finish()
     return imported
 
@@ -262,9 +263,7 @@ class _Import:
                 uploads = find_uploads(disk, path, self._keys)
                 # The new cluster must not refer to the objects of another one.
                 is_foreign = is_foreign or uploads.catalog is not None
-                left_out = uploads.listed(f"{name}/0")
-                warn_of(left_out)
-                self._left_out += left_out
+                self._left_out += uploads.listed(f"{name}/0")
             if not is_foreign and _is_closed(disk, source):
                 # Building it takes minutes. That still happens if the copy is damaged.
                 index.copy_to(FileKeyStores(disk, self._data_dir).files_of(group))

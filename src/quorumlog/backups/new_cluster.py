@@ -70,6 +70,8 @@ class NewCluster:
         self.cluster_id = random_id()
         """If ``nodes`` are given, :meth:`finish` replaces it."""
         self.level: Level = NEWEST
+        self.is_backup = False
+        """The result is the copy of ``client.backup``, in which no node may start."""
         self._is_planned = bool(nodes)
         self._nodes = tuple(nodes) or (self.node_id,)
         self._agreed = sha256()
@@ -149,7 +151,9 @@ class NewCluster:
                 index, end.prev_term, end.base_offset, end.prev_timestamp_ms, configuration, state
             ),
         )
-        self.save_term(METADATA_GROUP, end.prev_term)
+        # The term tells a restored directory from a backup (``node/restored.py``).
+        is_for_use = bool(contents.nodes) and not self.is_backup
+        self.save_term(METADATA_GROUP, Term(end.prev_term + is_for_use))
         disk.sync_directory(f"{self._data_dir}/{GROUPS_NAME}")
         # A seat is the id, name and address of a first member of the cluster. The node completes
         # its seat when it starts, and finds the others by gossip.

@@ -18,16 +18,17 @@ from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_work
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
 from quorumlog.backups.selection import Backups, Copy
-from quorumlog.backups.uploads import find_uploads, summary_of
+from quorumlog.backups.uploads import find_uploads
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
-from quorumlog.errors import NotFound, UnusableDirectory
+from quorumlog.errors import NotFound
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.log.backup.left_out import USE_ANOTHER_BACKUP, LeftOut, check_accepted
 from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.cleaning.record_ages import mark_restored
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.replica.reader import ReplicaReader
@@ -37,6 +38,7 @@ from quorumlog.types import METADATA_GROUP
 
 _LOCAL_PART: Final = "local"
 _WHOLE: Final = "whole"
+_NAME_BUCKET: Final = "Name the node's bucket with --object-storage, and its keys with --keys"
 
 
 def restore_partition(
@@ -59,13 +61,13 @@ def restore_partition(
         partition: ``TOPIC/NUMBER``, or the number of its Raft group.
         keys: as in :func:`restore_node`. Without them, the partitions of an encrypted node have
             only numbers.
-        object_storage: the bucket of the node. The records in it are copied into the log. Without
-            it, the log begins after them, and the result names them as ``left_out``.
-        allow_missing: leave out the records that cannot be read from ``object_storage``.
+        object_storage: the bucket of the node. The records in it are copied into the log.
+        allow_missing: restore even if records are neither in the backup nor in ``object_storage``.
+            The result names them as ``left_out``.
 
     Raises:
         NotFound: the backup does not contain the partition.
-        UnusableDirectory: also if ``object_storage`` lacks records.
+        UnusableDirectory: also if records would be missing.
         Unavailable: the bucket fails.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
@@ -94,13 +96,13 @@ def restore_partition(
             restore.leave_out(unexplained)
             copied = restore.with_objects(source, bucket, catalog, destination.path)
         else:
-            leave_out = restore.note if bucket is None else restore.leave_out
-            leave_out([*uploads.listed(partition), *unexplained])
+            restore.leave_out([*uploads.listed(partition), *unexplained])
             copied = restore.copy(source, destination.path)
             if ring is not None:
                 # Segments that only an earlier key file can read get the active key.
                 ring.adopt(disk, destination.path)
         committed = ReplicaReader(disk, source.path).committed()
+        mark_restored(disk, destination.path)
         destination.finish()
         return replace(
             copied,
@@ -142,21 +144,11 @@ class _PartitionRestore:
         # Closing a log syncs all of it.
         self._config = LogConfig(fsync=FSYNC_NEVER, keys=ring)
 
-    def leave_out(self, records: Sequence[LeftOut]) -> None:
+    def leave_out(self, records: Sequence[LeftOut], way_out: str = _NAME_BUCKET) -> None:
         """Note ``records`` as missing. Raises UnusableDirectory, unless the caller has allowed
         that.
         """
-        if records and not self._allow_missing:
-            raise UnusableDirectory(
-                f"nothing was restored, because records would be missing: {summary_of(records)}. "
-                "Check that --object-storage is the bucket of the node and --keys its key file, "
-                "or restore the other records with --allow-missing"
-            )
-        self.note(records)
-
-    def note(self, records: Sequence[LeftOut]) -> None:
-        """Name ``records`` in a warning, and in the result."""
-        warn_of(records)
+        check_accepted(records, way_out, allow_missing=self._allow_missing)
         self.left_out += records
 
     def copy(self, source: Copy, target: str) -> CopiedLog:
@@ -164,7 +156,7 @@ class _PartitionRestore:
         copied = LogCopy(self._disk, source.path, target).run()
         if not self._allow_missing:
             check_is_whole(source.path, copied, source.last_index)
-        self.note(source.lost_in(self._partition, copied))
+        self.leave_out(source.lost_in(self._partition, copied), USE_ANOTHER_BACKUP)
         return copied
 
     def with_objects(

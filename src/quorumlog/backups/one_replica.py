@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.log.backup.left_out import USE_BUCKET, USE_CLUSTER_BACKUP, LeftOut, check_accepted
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.ownership import node_through_links
@@ -55,22 +55,23 @@ def unlisted_records(directory: str, keys: "KeyRing | None") -> list[LeftOut]:
     return uploads.unexplained(directory, log_start, had_bucket=has_used_bucket(disk, node))
 
 
-def left_out_of_backup(source: str, keys: "KeyRing | None", copied: CopiedLog) -> list[LeftOut]:
-    """Return the records that a copy of the replica in ``source`` lacks, and log a warning for
-    them.
-    """
+def left_out_of_backup(
+    source: str, keys: "KeyRing | None", copied: CopiedLog, *, allow_missing: bool
+) -> list[LeftOut]:
+    """Return the records that a copy of the replica in ``source`` lacks. Raises as
+    :func:`check_accepted`."""
     left_out = uploaded_records(source, copied.start_offset, keys)
-    warn_of(left_out)
+    check_accepted(left_out, USE_CLUSTER_BACKUP, allow_missing=allow_missing)
     return left_out
 
 
 def left_out_of_restore(
-    backup: str, manifest: Mapping[str, Any], keys: "KeyRing | None"
+    backup: str, manifest: Mapping[str, Any], keys: "KeyRing | None", *, allow_missing: bool
 ) -> list[LeftOut]:
-    """Return the records that the backup of a replica lacks, and log a warning for them."""
+    """Return the records that the backup of a replica lacks. Raises as :func:`check_accepted`."""
     left_out = [LeftOut(**each) for each in manifest.get("left_out", ())]
     if not left_out:
         # Release 0.3 did not write ``left_out``, so look for a catalog in the backup's files.
         left_out = find_uploads(SystemDisk(), backup, keys).listed(backup)
-    warn_of(left_out)
+    check_accepted(left_out, USE_BUCKET, allow_missing=allow_missing)
     return left_out

@@ -32,7 +32,7 @@ from quorumlog._shared.tables.rows import PARTS, decode_rows, number_in, numbere
 from quorumlog._shared.tables.state import TableState
 from quorumlog.backups.contents import remove_states_after
 from quorumlog.backups.cut import UNKNOWN, Outline, Place
-from quorumlog.backups.history import History, Moment, sender_of_part
+from quorumlog.backups.history import History, Moment, has_positions, sender_of_part
 from quorumlog.backups.kafka_transactions.decisions import Copies, Decisions, table_named
 from quorumlog.backups.kafka_transactions.traces import (
     GroupTrace,
@@ -60,6 +60,8 @@ from quorumlog.types import Index, Offset, RaftGroupId
 
 _CLOCK_DIFFERENCE_MS: Final = 60_000
 """A batch counts as written before the first backup if its time is this much earlier."""
+
+_MAX_NAMED: Final = 5
 
 _BATCH_BYTES: Final = 512 * 1024
 """An appended batch ends with the row that reaches this size."""
@@ -91,6 +93,7 @@ class Repair:
 
     Attributes:
         notes: what was changed or could not be repaired, for the operator.
+        faults: those of the notes that make the result inconsistent.
         is_consistent: False if the result is known not to be a state that the cluster could have
             had, or cannot be checked.
         went_back: whether the backups have records or checkpoints that the result lacks.
@@ -115,6 +118,7 @@ class Repair:
         then not consistent.
         """
         self.notes: list[str] = []
+        self.faults: list[str] = []
         self.is_consistent = True
         self.went_back = False
         self._keep_all = keep_all
@@ -177,9 +181,12 @@ class Repair:
                 self._shorten(RaftGroupId(group), outline.end, ends[group])
         self._report_parts()
         self._report_moves()
+        if not (self._keep_all or self._backups.are_of_leaders):
+            self._report_outputs({group for group in ends if outlines[group].end < ends[group]})
         self.notes += self._decisions.notes()
         if torn := self._decisions.warnings(self._names):
             self.notes += torn
+            self.faults += torn
             self.is_consistent = False
 
     def report_deleted(self, topic: Topic) -> None:
@@ -249,6 +256,38 @@ class Repair:
                 if self._ends.get(table, 0) < end:
                     name = self._names.get(table, "a table that no backup knows")
                     self._warn(group, f"lacks the positions of a group that has moved to {name}")
+
+    def _report_outputs(self, shortened: set[int]) -> None:
+        """Report the progress of consumers that is newer than the copy of another partition.
+
+        No log shows what a program without transactions has written for an input. So any topic or
+        table whose copy ends earlier may lack outputs that the program never writes again.
+        """
+        complete_ms = {
+            group: self._moment.point_ms if group in shortened else self._copy_ms(group)
+            for group in self._partitions
+            if self._may_have_outputs(RaftGroupId(group))
+        }
+        for group, history in self._histories.items():
+            for subject, time_ms in history.kept_progress.items():
+                older = [each for each, ms in complete_ms.items() if ms < time_ms and each != group]
+                if older:
+                    names = ", ".join(sorted(self._names[each] for each in older)[:_MAX_NAMED])
+                    more = " and others" if len(older) > _MAX_NAMED else ""
+                    self._warn(
+                        group,
+                        f"{subject} cannot go back to the earlier copies of {names}{more}, so the "
+                        "outputs that were written there meanwhile are lost",
+                    )
+
+    def _copy_ms(self, group: int) -> int:
+        """The copy of ``group`` has what was written before this time."""
+        copy = self._backups.newest.get(RaftGroupId(group))
+        return self._moment.point_ms if copy is None else copy.point_ms or copy.created_ms
+
+    def _may_have_outputs(self, group: RaftGroupId) -> bool:
+        topic = self._moment.metadata.topic_of(group)
+        return not has_positions(topic) and topic.name != KAFKA_TRANSACTIONS
 
     def _keep_forgotten_parts(self, target: Outline) -> None:
         """Keep the cut from removing parts from ``target`` that compaction has removed from their
@@ -519,4 +558,5 @@ class Repair:
     def _warn(self, group: int, text: str) -> None:
         """Add a note that makes the result count as not consistent."""
         self._note(group, text)
+        self.faults.append(self.notes[-1])
         self.is_consistent = False

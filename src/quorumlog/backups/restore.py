@@ -2,7 +2,8 @@
 
 1. It reads the newest copy of the metadata, and finds out what would be lost. It can refuse here.
 2. It copies the newest copy of each partition's log.
-3. It shortens the logs until they agree with each other (:mod:`.repair`).
+3. It shortens the logs until they agree with each other (:mod:`.repair`). It refuses a result that
+   is not consistent, unless the operator has accepted that.
 4. It *takes over* each Raft group: it appends the new members, and what the repair requires.
 5. It writes the metadata, the identity and the key indexes, and gives the directory its name.
 
@@ -23,9 +24,11 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import chain
+from typing import Any
 
 from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog._shared.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
@@ -39,6 +42,7 @@ from quorumlog.backups.contents import (
 from quorumlog.backups.expiry import NO_RECORDS, Expiry, expiry_of, oldest_in_files, without_limits
 from quorumlog.backups.losses import find_losses
 from quorumlog.backups.new_cluster import NewCluster
+from quorumlog.backups.node_files import NodeFiles
 from quorumlog.backups.repair import Repair
 from quorumlog.backups.selection import Backups
 from quorumlog.embedded.directory import typed_errors
@@ -50,21 +54,27 @@ from quorumlog.errors import (
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.log.backup.left_out import LeftOut, incomplete, warn_of
 from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
+from quorumlog.log.replica.stored import stored_end
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.protocol.shared_directory import SETTINGS_NAME
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import groups_in
 from quorumlog.server.metadata import snapshot as metadata_snapshot
 from quorumlog.server.metadata.deleted import DeletedTopic
 from quorumlog.server.metadata.growth import count_machines, with_target
+from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.state import MetadataState
+from quorumlog.server.node.identity import IdentityFile
+from quorumlog.server.node.restored import origin_of_backup
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term, subclassable
 
 _log = get_logger(__name__)
@@ -84,8 +94,8 @@ class RestoredNode:
             checked.
         needed_folders: the folders of the bucket that have records of the new cluster. The cluster
             that has written them removes objects there for as long as it runs.
-        expired: a line for each topic with records that have passed its age limits. It says what
-            the node will delete, or with ``keep_expired`` how to set the limits again.
+        expired: a line for each topic with records that have passed its age limits. It says how
+            long they stay, or with ``keep_expired`` how to set the limits again.
     """
 
     node_id: NodeId
@@ -111,12 +121,14 @@ def restore_node(
     keep_expired: bool = False,
 ) -> RestoredNode:
     """Create the new directory ``data_dir`` for the first node of a new cluster. It takes the
-    copies of ``back_up_node``. For a cluster backup, use the command ``quorumlog cluster restore``.
+    copies of ``back_up_node``, or one of ``client.backup``. For a cluster backup, use the command
+    ``quorumlog cluster restore``.
 
     ``backups`` must be of nodes of the same cluster. The result is the newest state in them that
     the cluster could have had. It has every record that was acknowledged before the first of them
     started. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. As other nodes
-    join, the topics return to the number of replicas that they had.
+    join, the topics return to the number of replicas that they had. ``file:`` opens the result
+    too. The age limits of the topics count from its first start.
 
     Args:
         keys: encryption keys, or the path of their file. Required if the logs are encrypted. If
@@ -124,17 +136,18 @@ def restore_node(
         allow_missing: create partitions that are missing in all backups as empty ones, keep
             older segments whose key is missing, and restore even if records in object storage
             cannot be read or a partition has only a partial copy, from a move of its replicas that
-            was not complete.
+            was not complete. Also accept a result that is not consistent, or may lack outputs.
         keep_all: leave out no record and move no checkpoint back, even if the result is then not
             consistent.
         object_storage: the bucket of the old cluster, with which the new one has to run. The
             restore checks that it has the records that are not in the backups. Without it, the
             result names these records in ``left_out``, and their place in ``needed_folders``.
-        keep_expired: turn off the age limits that would delete restored records at once.
+        keep_expired: turn off the age limits that restored records have passed.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
-            clusters, a partition or records are missing, or ``data_dir`` is not empty.
+            clusters, a partition or records are missing, the result would not be consistent, or
+            ``data_dir`` is not empty.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
     if not backups or isinstance(backups, str | bytes | os.PathLike):
@@ -143,7 +156,8 @@ def restore_node(
     target = real_path("data_dir", data_dir)
     ring = key_files(keys)
     for path in paths:
-        check_restorable(SystemDisk(), path, target, BackupKind.NODE)
+        if len(paths) > 1 or origin_of_backup(SystemDisk(), path) is None:
+            check_restorable(SystemDisk(), path, target, BackupKind.NODE)
     with typed_errors(target):
         return restore(
             SystemDisk(),
@@ -171,10 +185,39 @@ def restore(
     keep_expired: bool = False,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
-    paths = [path for each in backups for path in with_workers(disk, each)]
-    return _Restore(disk, clock, Backups(disk, paths), keys, allow_missing=allow_missing).run(
+    origin = origin_of_backup(disk, backups[0])
+    if origin is None:
+        copies = Backups(disk, [path for each in backups for path in with_workers(disk, each)])
+    else:
+        manifest = _manifest_of_directory(NodeFiles(disk, backups[0], clock, keys), disk, origin)
+        copies = Backups(disk, backups, lambda *_: manifest)
+        keep_all = True  # ``client.backup`` has made the logs agree
+    return _Restore(disk, clock, copies, keys, allow_missing=allow_missing, origin=origin).run(
         data_dir, object_storage, keep_all=keep_all, keep_expired=keep_expired
     )
+
+
+def _manifest_of_directory(files: NodeFiles, disk: Disk, origin: RestoreInfo) -> dict[str, Any]:
+    """Describe a copy of ``client.backup`` as if it were the backup of its node."""
+    identity = IdentityFile(disk, files.path).read()
+    ends = {
+        group: end
+        for group in groups_in(disk, files.groups)
+        if (end := stored_end(disk, files.path_of(group))) is not None
+    }
+    return {
+        "node_id": identity.node_id,
+        "cluster_id": identity.cluster_id,
+        "started_ms": origin.restore_ms,
+        "created_ms": origin.restore_ms,
+        "is_final": True,
+        "skipped": sorted(files.listed - ends.keys()),
+        # Terms only serve to choose among several copies.
+        "logs": {
+            str(group): {"last_term": 0, "last_index": end.mark.index}
+            for group, end in ends.items()
+        },
+    }
 
 
 def restore_survivor(
@@ -220,7 +263,7 @@ def restore_copies(
 
 class _Restore:
     """One restore from backups of nodes. With ``links``, it makes hard links to their sealed
-    segments instead of copies.
+    segments instead of copies. ``origin`` is given for a copy of ``client.backup``.
     """
 
     _lost: LostTime
@@ -235,6 +278,7 @@ class _Restore:
         *,
         allow_missing: bool,
         links: bool = False,
+        origin: RestoreInfo | None = None,
     ) -> None:
         self._disk = disk
         self._clock = clock
@@ -242,9 +286,12 @@ class _Restore:
         self._keys = keys
         self._allow_missing = allow_missing
         self._links = links
+        self._origin = origin
         self._notes: list[str] = []
         self._left_out: list[LeftOut] = []
         """These two name what the files of the backups have lost."""
+        self._faults: Sequence[str] = ()
+        """Why the logs are not consistent. :meth:`write` sets it."""
         self._backups = backups
         self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
 
@@ -276,6 +323,8 @@ class _Restore:
             metadata, end = read_metadata(disk, newest, scratch, self._config, self._clock)
             if end.start_index <= self._backups.newest[METADATA_GROUP].last_index:
                 self._notes.append(f"{newest}: lacks changes of the metadata that were backed up")
+            if self._origin is not None:
+                cluster.level = max(metadata.level, LEVEL_0_3)  # as the directory had
             losses = find_losses(
                 disk, self._backups, metadata, metadata_in, self._keys, object_storage
             )
@@ -289,6 +338,9 @@ class _Restore:
             restored, went_back = self.write(
                 cluster, metadata, end, keep_all=keep_all, removed=removed
             )
+            self._check_accepted(restored, keep_all=keep_all)
+            if self._origin is not None:
+                self._copy_settings(path)
             if not self._links:  # a survivor keeps its key indexes
                 cluster.build_key_indexes()
             destination.finish()
@@ -305,14 +357,11 @@ class _Restore:
             needed_folders=losses.needed_folders,
             expired=tuple(each.text(each.topic.name, is_kept=keep_expired) for each in expiries),
         )
-        for line in () if keep_expired else restored.expired:
-            _log.warning("restored_records_expire", topic=line)
         if not went_back:
             return restored
         advice = "to keep all records and checkpoints, restore again with --keep-all"
         gap = self._backups.gap
         note = f"{gap}: {advice}" if gap else advice
-        # A program that was written for release 0.2 does not read the notes.
         _log.warning("restore_went_back", hint=note)
         return replace(restored, notes=(*restored.notes, note))
 
@@ -365,7 +414,25 @@ class _Restore:
             is_consistent=repair.is_consistent,
             notes=tuple(sorted(repair.notes)),
         )
+        self._faults = repair.faults
         return restored, repair.went_back
+
+    def _check_accepted(self, restored: RestoredNode, *, keep_all: bool) -> None:
+        """Raise UnusableDirectory if the result has faults that the operator has not accepted."""
+        if self._allow_missing:
+            return
+        if self._notes or self._left_out:
+            lost = [*self._notes, *map(str, self._left_out)]
+            raise incomplete(lost, "If another backup has these logs, restore without this one")
+        if not restored.is_consistent and not keep_all:
+            gap = f" ({self._backups.gap})" if self._backups.gap else ""
+            raise incomplete(self._faults, f"Restore backups that were taken at the same time{gap}")
+
+    def _copy_settings(self, data_dir: str) -> None:
+        """The settings of an encrypted copy name its key file, which ``file:`` needs."""
+        source = f"{self._backups.paths[0]}/{SETTINGS_NAME}"
+        if self._disk.exists(source):
+            replace_file(self._disk, f"{data_dir}/{SETTINGS_NAME}", read_file(self._disk, source))
 
     def _find_expiries(self, metadata: MetadataState) -> list[Expiry]:
         expiries = []
@@ -400,11 +467,13 @@ class _Restore:
         the backup. Otherwise a new producer could get the id of an old one, and a new table could
         repeat the fencing tokens of a lost one.
         """
+        # The programs know the original, and not its copy.
+        origin = self._origin or RestoreInfo(self._backups.cluster_id, *self._lost)
         return replace(
             metadata,
             next_group=max(metadata.next_group, max(self._newest) + 1) + SKIPPED_GROUPS,
             next_producer_id=self._lost.number_after(metadata.next_producer_id),
-            restored=RestoreInfo(self._backups.cluster_id, *self._lost),
+            restored=replace(origin, restore_ms=self._lost.restore_ms),
         )
 
     def _copy_partition(self, group: RaftGroupId, cluster: NewCluster) -> None:

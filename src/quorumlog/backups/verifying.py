@@ -19,7 +19,7 @@ from quorumlog._base.quoting import command_line, shell_word
 from quorumlog.backups.contents import KIND
 from quorumlog.backups.node_files import NodeFiles, name_of
 from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME, read_manifest
+from quorumlog.log.backup.destination import LOCK_NAME, read_manifest
 from quorumlog.log.backup.replacing import unused_path
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examined import Progress
@@ -32,7 +32,7 @@ from quorumlog.log.ownership import HARD_STATE_NAME, ReplicaOwner, node_through_
 from quorumlog.log.repair_command import repair_command
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import StoredEnd, stored_end
-from quorumlog.log.segments.paths import first_indexes_of, parent_of
+from quorumlog.log.segments.paths import MANIFEST_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.protocol.workers import number_of

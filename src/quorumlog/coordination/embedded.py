@@ -35,7 +35,7 @@ from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import AcquiredLock, TablePort
-from quorumlog.embedded.directory import lock_directory, typed_errors
+from quorumlog.embedded.directory import is_backup, lock_directory, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailable
@@ -186,6 +186,10 @@ class _Store:
                 await self._open_table(executor, name, number)
 
     def _lock_and_list(self, directory: str) -> dict[str, int]:
+        if is_backup(directory):
+            from quorumlog.log.backup.kinds import opened_for_writing
+
+            raise opened_for_writing(directory)
         self._lock = lock_directory(SystemDisk(), directory, os.getpid())
         with typed_errors(directory):
             tables, self._last_number = numbers_of(os.listdir(directory))
@@ -214,6 +218,11 @@ class _Store:
     def _open_log(self, name: str, number: int) -> EmbeddedLog:
         self._use_number(number)
         path = None if self._directory is None else f"{self._directory}/{number}-{name}"
+        if path is not None and is_backup(path):
+            # Its leases could not expire, and its revisions and tokens would repeat.
+            from quorumlog.log.backup.kinds import opened_for_writing
+
+            raise opened_for_writing(path)
         return open_log(
             path, fsync=self._fsync, segment_bytes=SEGMENT_BYTES, compaction=_COMPACTION
         )

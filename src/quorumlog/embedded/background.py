@@ -163,12 +163,16 @@ class Cleaning:
 def create_maintenance(cleaning: Cleaning) -> "MaintenanceTask":
     """The task that applies the retention and compaction of the log's options."""
     from quorumlog.log.cleaning.maintenance import MaintenanceTask
+    from quorumlog.log.cleaning.record_ages import first_use_ms
     from quorumlog.protocol.retention import Retention
 
     settings, retention = cleaning.options.compaction, cleaning.options.retention or Retention()
     compactor = None if settings is None else cleaning.compactor(settings)
     flush = cleaning.commits.flush
-    return MaintenanceTask(cleaning.log, retention, compactor, cleaning.clock, flush)
+    restore_ms = 0
+    if retention.age_s is not None:
+        restore_ms = first_use_ms(cleaning.disk, cleaning.directory, cleaning.clock.wall_ms())
+    return MaintenanceTask(cleaning.log, retention, compactor, cleaning.clock, flush, restore_ms)
 
 
 class MaintenanceThread:

@@ -3,7 +3,7 @@
 :mod:`quorumlog.log.backup` copies the files. This module adds what two kinds of logs need:
 
 - The replica of a node may have its older records only in object storage. They are not copied, so
-  both functions report them as ``left_out``.
+  both functions need ``allow_missing`` for it.
 - The log of a table has given out revisions, which programs use as fencing tokens. After a restore
   the table must not give out the same ones again, so it skips those that may have been lost.
 """
@@ -38,7 +38,11 @@ from quorumlog.log.ownership import node_of, node_through_links
 
 
 def backup(
-    source: PathArgument, target: PathArgument, *, keys: "lazy.KeyRing | PathArgument | None" = None
+    source: PathArgument,
+    target: PathArgument,
+    *,
+    keys: "lazy.KeyRing | PathArgument | None" = None,
+    allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in directory ``source`` to ``target``. Any process may use the log in the
     meantime.
@@ -46,7 +50,7 @@ def backup(
     Choose it for an embedded log or event store. For a ``file:`` directory use ``client.backup``,
     and for a cluster the command ``quorumlog cluster backup``.
 
-    The copy is a log that :func:`quorumlog.open` opens. It contains every record that was
+    The copy is a log that :func:`quorumlog.open` only reads. It contains every record that was
     acknowledged before the call. Each batch in it has been read back and checked, and the copy is
     on stable storage when the call returns. ``target`` appears in one step, when it is complete.
 
@@ -54,17 +58,16 @@ def backup(
     segments that have not changed are not copied again. Encrypted segments are copied as they are:
     the backup needs no key, and reading the copy needs the same keys as the log.
 
-    If ``source`` is one replica of a node, its records in object storage are not copied. The
-    function logs a warning for them, and returns them as ``left_out``.
-
     Args:
         source: the directory of a log. Nothing in it is changed or locked.
         target: a new directory, or that of an earlier backup.
         keys: as in :func:`quorumlog.back_up_node`, for a replica of an encrypted node.
+        allow_missing: copy the replica of a node even if some of its records are in object
+            storage. The result names them as ``left_out``.
 
     Raises:
         UnusableDirectory: there is no log in ``source``, or ``target`` contains something else, or
-            records that ``source`` has lost.
+            records that ``source`` has lost. Or the copy would lack records.
         LogLocked: ``target`` is open as a log, or another backup to it is in progress.
         Corrupt: the log is damaged. IncompleteLog: files are missing.
         DiskFull: there is no space for the copy. An earlier backup is unchanged.
@@ -80,7 +83,7 @@ def backup(
         from quorumlog.backups.one_replica import left_out_of_backup
 
         ring = key_ring(keys)
-        find_left_out = partial(left_out_of_backup, given, ring)
+        find_left_out = partial(left_out_of_backup, given, ring, allow_missing=allow_missing)
         return back_up_log(SystemDisk(), path, copy, SystemClock(), find_left_out, ring, given)
 
 
@@ -92,23 +95,23 @@ def restore(
     allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in directory ``backup`` to the new directory ``target``, and check it. It takes
-    the copies of ``quorumlog.backup``. For those of ``back_up_node``, use ``restore_node``.
+    the copies of ``quorumlog.backup``. For those of ``back_up_node`` and ``client.backup``, use
+    ``restore_node``.
 
-    A backup can also be opened directly. Restoring leaves the backup unchanged. The log of a
-    table of :func:`quorumlog.open_tables` continues above the revisions and tokens that were given
-    out after the backup.
-
-    If the log was one replica of a node, its records in object storage are not in the backup. The
-    function logs a warning for them, and returns them as ``left_out``. So it does for records whose
-    files the backup has lost.
+    The backup is not changed. For retention, the age of the restored records counts from the time
+    at which the result is first opened with an age limit. The log of a table of
+    :func:`quorumlog.open_tables` continues above the revisions and tokens that were given out after
+    the backup.
 
     Args:
         keys: they only serve to find out what a backup of release 0.3 lacks, if its log was one
             replica of an encrypted node.
-        allow_missing: has no effect.
+        allow_missing: restore even if the backup has lost files, or is of a replica with records in
+            object storage. The result names these records as ``left_out``.
 
     Raises:
-        UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
+        UnusableDirectory: ``backup`` is not a backup of a log or lacks records, or ``target`` is
+            not empty.
         Corrupt: the backup is damaged.
         DiskFull, StorageError
     """
@@ -123,8 +126,10 @@ def restore(
             from quorumlog.backups.one_replica import left_out_of_restore
 
             ring = key_files(keys)
-            left_out = left_out_of_restore(path, manifest, ring)
-        copied = restore_log(SystemDisk(), path, copy, partial(_complete, copy))
+            left_out = left_out_of_restore(path, manifest, ring, allow_missing=allow_missing)
+        copied = restore_log(
+            SystemDisk(), path, copy, partial(_complete, copy), allow_missing=allow_missing
+        )
         return replace(copied, left_out=(*left_out, *copied.left_out))
 
 

@@ -1,6 +1,7 @@
 """Locks the directory of an embedded log, and says why it cannot be used."""
 
 import errno
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -9,14 +10,14 @@ from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, UnusableDirectory
 from quorumlog.log.lock_signature import sign, signer_of, was_open_in_release_0_1
 from quorumlog.log.opening.segment_list import forget_list
-from quorumlog.log.ownership import check_not_owned
+from quorumlog.log.ownership import check_not_owned, node_of
 from quorumlog.log.segments.disk_errors import (
     IgnoredOSErrors,
     is_full,
     is_interruption,
     shortage_of,
 )
-from quorumlog.log.segments.paths import LOCK_NAME
+from quorumlog.log.segments.paths import LOCK_NAME, MANIFEST_NAME
 
 IN_MEMORY: Final = "(in memory)"
 """The directory of a log in memory, for messages."""
@@ -59,6 +60,18 @@ def lock_directory(disk: Disk, directory: str, process_id: int) -> Lock:
     with IgnoredOSErrors():
         _sign(disk, directory, process_id)
     return lock
+
+
+def is_backup(directory: str) -> bool:
+    """Whether ``directory`` is the backup of a log, or a log in the backup of a node. Raises
+    UnusableDirectory for the backup of a whole node."""
+    places = filter(None, (directory, node_of(directory)))
+    if not any(os.path.exists(f"{each}/{MANIFEST_NAME}") for each in places):
+        return False
+    from quorumlog.embedded.backup_reading import is_unused_backup  # few programs open one
+
+    with typed_errors(directory):
+        return is_unused_backup(directory)
 
 
 @contextmanager

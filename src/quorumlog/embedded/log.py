@@ -124,18 +124,21 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         open_key_store: "Callable[[], lazy.KeyStore | lazy.Conversion] | None" = None,
         *,
         coder: "lazy.Coder | None" = None,
+        is_backup: bool = False,
     ) -> None:
         """Use :func:`quorumlog.open`.
 
         Args:
             process_id: returns the id of the calling process, as os.getpid.
             open_key_store: opens the store of the key index. None: the log has no key index.
+            is_backup: ``disk`` only shows the files of a backup, so writes are refused.
         """
         options = options or Options()
         config = _divided(config, options)
         if options.compaction and options.compaction.keeps_history and open_key_store is None:
             raise ConfigError("compaction with keeps_history requires key_index=True")
         self._directory = directory
+        self._is_backup = is_backup
         self._coder = coder
         self._process_id = process_id
         self._opened_by = process_id()
@@ -158,7 +161,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         self._on_fenced: Callable[[], None] = _nothing
         """Called, on any thread, when a call finds that the log is fenced."""
         try:
-            self._log = CommittedLog.open(disk, directory, config, clock, is_complete=True)
+            self._log = self._open_log(disk, config, clock)
         except BaseException as error:
             self._directory_lock.release()
             if isinstance(error, OSError) and not is_interruption(error):
@@ -173,6 +176,15 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             self._log.close()
             self._directory_lock.release()
             raise
+
+    def _open_log(self, disk: Disk, config: LogConfig, clock: Clock) -> CommittedLog:
+        if not self._is_backup:
+            return CommittedLog.open(disk, self._directory, config, clock, is_complete=True)
+        from quorumlog.embedded.backup_reading import BackupLog
+
+        log = BackupLog.open(disk, self._directory, config, clock, is_complete=True)
+        log.path = self._directory
+        return log
 
     def _create_parts(
         self,
@@ -574,7 +586,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             StorageError: a file cannot be removed. The next call continues.
             DiskFull, LogFenced, Closed
         """
-        self._check_open()
+        self._check_may_delete()
         begin = whole("offset", offset)
         if begin > self.end_offset:
             raise OffsetOutOfRange(begin, self.start_offset, self.end_offset)
@@ -610,6 +622,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
 
     def _scavenge(self) -> None:
         """For ``EventStore.scavenge``."""
+        self._check_may_delete()
         keyed = self._require_keyed()
         with self._maintenance_mutex:
             self._waking(self._cleaning.scavenge)
@@ -666,6 +679,14 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             raise Closed(f"{self._directory}: the log is closed")
         if self._process_id() != self._opened_by:
             self._check_process()
+
+    def _check_may_delete(self) -> None:
+        """As :meth:`_check_open`, and raise PermissionDenied for a backup."""
+        self._check_open()
+        if self._is_backup:
+            from quorumlog.embedded.backup_reading import write_refusal
+
+            raise write_refusal(self._directory)
 
     def _require_keyed(self) -> "KeyedLog":
         """The key index. Raises InvalidArgument if there is none. For

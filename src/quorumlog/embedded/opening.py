@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypedDict
 
@@ -14,7 +15,7 @@ from quorumlog._base.runtime.system import (
     real_path,
     refuse_address,
 )
-from quorumlog.embedded.directory import IN_MEMORY
+from quorumlog.embedded.directory import IN_MEMORY, is_backup, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
 from quorumlog.errors import StorageError
@@ -68,6 +69,9 @@ def open(
     Choose it for one bare log that only this process writes, such as a write-ahead log. For topics,
     consumer groups or several processes, prefer ``connect("file:DIRECTORY")``.
 
+    A backup is opened only for reading, and no file in it changes. Retention and compaction do not
+    run there, and writes raise PermissionDenied: use :func:`quorumlog.restore` first.
+
     Args:
         path: a directory that contains only this log. None: the log is in memory, for tests.
         fsync: ``always``: ``append`` returns after fdatasync. ``interval``: ``append`` returns
@@ -114,6 +118,7 @@ def open(
     )
     config = LogConfig(fsync=fsync, segment_bytes=segment_bytes, keys=key_ring(keys))
     disk: Disk = SystemDisk()
+    only_reads = False
     if path is None:
         from quorumlog._base.runtime.memory_disk import MemoryDisk
         from quorumlog.log.key_index.store import MemoryKeyStore
@@ -130,6 +135,14 @@ def open(
                 directory, "open it with `keys=`, use an encrypted `file:` directory"
             )
         open_key_store = partial(_open_key_store, disk, directory)
+        only_reads = is_backup(directory)
+    if only_reads:
+        from quorumlog.embedded.backup_reading import view_of
+        from quorumlog.log.key_index.store import MemoryKeyStore
+
+        with typed_errors(directory):
+            disk, open_key_store = view_of(directory), MemoryKeyStore
+        options = replace(options, retention=None, compaction=None)
     return EmbeddedLog(
         disk,
         directory,
@@ -139,6 +152,7 @@ def open(
         os.getpid,
         open_key_store if key_index else None,
         coder=coder_of(codec),
+        is_backup=only_reads,
     )
 
 

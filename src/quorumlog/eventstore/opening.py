@@ -14,6 +14,7 @@ from typing import Unpack
 from quorumlog._base.runtime.system import PathArgument, real_path, refuse_address
 from quorumlog._base.runtime.threads import to_thread
 from quorumlog.embedded.aio_opening import Opening, open_async
+from quorumlog.embedded.directory import is_backup
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.embedded.options import key_ring
@@ -138,8 +139,9 @@ class OpeningStore:
 
 
 def _snapshot_files(path: PathArgument | None, settings: Settings) -> SnapshotFiles | None:
-    """Return the place for snapshots, encrypted if the log is. A store in memory has none."""
-    if path is None:
+    """Return the place for snapshots, encrypted if the log is. A store in memory has none, and
+    neither has a backup, which must not change."""
+    if path is None or is_backup(real_path("path", path)):
         return None
     ring = key_ring(settings.get("keys"))
     secret = None if ring is None else ring.key(ring.active)

@@ -14,12 +14,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from quorumlog._base import lazy
-from quorumlog._base.runtime.system import PathArgument, require_posix
+from quorumlog._base.runtime.system import PathArgument, SystemDisk, require_posix
 from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
-from quorumlog.protocol.shared_directory import SETTINGS_NAME
+from quorumlog.protocol.shared_directory import IDENTITY_NAME, LAST_RUN_NAME, SETTINGS_NAME
 
 if TYPE_CHECKING:
     from quorumlog.client.local_transport import LocalConnector
@@ -57,6 +57,7 @@ def connect(
             127.0.0.1:7400.
         mode: for a directory, also as ``file:data/?mode=ro``. ``"rwc"``, the default, creates it if
             necessary. With ``"rw"``, its data must exist. ``"ro"`` also refuses all writes.
+            A copy of ``client.backup`` is always opened with ``"ro"``.
         exclusive: for a directory, also as ``file:data/?exclusive=1``. The node runs in this
             process, and other processes cannot use the directory meanwhile.
         tls, token, connect_timeout_s: as for ``Client``. Only a cluster uses them.
@@ -133,6 +134,8 @@ def place_at(address: Address) -> "list[str] | lazy.Connector":
         from quorumlog.local.in_process.memory import memory_connector
 
         return _with_backup(memory_connector(address.name))
+    if isinstance(address, DirectoryAddress) and _is_backup(address.path):
+        address = address._replace(mode="ro")
     if isinstance(address, DirectoryAddress) and os.path.exists(f"{address.path}/{SETTINGS_NAME}"):
         from quorumlog.local.ignored_settings import warn_of_ignored_settings
 
@@ -156,6 +159,15 @@ def place_at(address: Address) -> "list[str] | lazy.Connector":
             from quorumlog.client.directory.connector import directory_connector
         return directory_connector(address, partial(_back_up, [address.path]))
     return address
+
+
+def _is_backup(path: str) -> bool:
+    """Whether ``client.backup`` has written ``path``. A directory in use needs no import."""
+    if os.path.exists(f"{path}/{LAST_RUN_NAME}") or not os.path.exists(f"{path}/{IDENTITY_NAME}"):
+        return False
+    from quorumlog.server.node.restored import origin_of_backup
+
+    return origin_of_backup(SystemDisk(), path) is not None
 
 
 def _with_backup(connector: "LocalConnector", *sources: str) -> "LocalConnector":

@@ -60,7 +60,8 @@ def read_only_refusal(method: str) -> PermissionDenied:
     actions = (action for action, names in _ACTIONS.items() if name in names.split())
     return PermissionDenied(
         f"this client is read-only, so it cannot {next(actions, 'administer the store')}: connect "
-        "without mode=ro, as a user who can write to the directory and its files"
+        "without mode=ro, as a user who can write to the directory and its files. A backup can "
+        "only be read: run `quorumlog restore BACKUP DIR`, and connect to DIR"
     )
 
 

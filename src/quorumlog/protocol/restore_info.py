@@ -14,7 +14,8 @@ class RestoreInfo:
     Attributes:
         cluster_id: the cluster that was backed up.
         backup_ms: when the oldest of the backups was complete.
-        restore_ms: when they were restored.
+        restore_ms: when they were restored, or when a restored single node first started. The age
+            limits of topics count from this time at the earliest.
     """
 
     cluster_id: str

@@ -22,6 +22,8 @@ LOCK_NAME: Final = "shared.lock"
 WRITERS_SOCKET: Final = "write.sock"
 READERS_SOCKET: Final = "read.sock"
 """The socket for the programs that only read. All others use ``WRITERS_SOCKET``."""
+LAST_RUN_NAME: Final = "node.last-run"
+"""The node of a ``file:`` address writes it at each start."""
 LOG_NAME: Final = "quorumlog-messages.txt"
 SETTINGS_NAME: Final = "quorumlog.toml"
 

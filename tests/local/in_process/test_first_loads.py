@@ -23,7 +23,8 @@ def path(tmp_path):
     with quorumlog.connect("memory:") as client:
         events = [(f"s{number % 100}", NewEvent(number, "Counted")) for number in range(1000)]
         client.event_store("e").append_batch(events)
-        client.backup(tmp_path / "data")
+        client.backup(tmp_path / "copy")
+    quorumlog.restore_node([tmp_path / "copy"], tmp_path / "data")
     return tmp_path / "data"
 
 

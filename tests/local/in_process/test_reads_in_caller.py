@@ -203,7 +203,8 @@ def stored(client, path):
     """A store whose streams are only in files, which the node has opened."""
     events = [(f"s{number % 300}", NewEvent(number, "Counted")) for number in range(600)]
     client.event_store("e").append_batch(events)
-    client.backup(path.with_name("copy"))
+    client.backup(path.with_name("backup"))
+    quorumlog.restore_node([path.with_name("backup")], path.with_name("copy"))
     with quorumlog.connect(path.with_name("copy"), exclusive=True) as other:
         store = indexed_store(other, path.with_name("copy"))
         numbers(store, "s0")

@@ -84,7 +84,8 @@ async def test_a_backup_is_not_restored_into_the_directory_of_a_node(stopped: Pa
             quorumlog.restore(backup, stopped / "groups" / name)
         with pytest.raises(OwnedByNode):
             quorumlog.backup(backup, stopped / "groups" / name)
-    with quorumlog.open(backup) as log:
+    quorumlog.restore(backup, stopped.parent / "restored")
+    with quorumlog.open(stopped.parent / "restored") as log:
         assert log.append(b"more") == 1
 
 

@@ -239,7 +239,8 @@ class ClusterBackups:
                 return await super().call(method, request, kind)
 
         async def attempt(client: AsyncClient) -> None:
-            await restore_topic(client, Calls(client, _TIMEOUT_S), point, name, COPY)
+            calls = Calls(client, _TIMEOUT_S)
+            await restore_topic(client, calls, point, name, COPY, keep_expired=True)
 
         while not new.machines.metadata.has_topic(COPY):
             await _as_operator(new, attempt, rng)

@@ -21,6 +21,7 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog.backups.repair import Repair
 from quorumlog.backups.restore import RestoredNode, restore
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.log.state_snapshot import load_newest
@@ -359,6 +360,25 @@ def _ledgers_of(cluster: Simulation) -> dict[str, Ledger]:
     return {**cluster.coordination.evidence.ledgers, **cluster.groups.ledgers}
 
 
+def _restore_nodes(
+    disk: SimDisk, paths: list[str], clock: SimClock, rng: random.Random
+) -> RestoredNode:
+    """Accept a result that is refused as inconsistent, which the checks then judge. They know all
+    outputs, so a mere doubt about outputs must not excuse anything."""
+    state = rng.getstate()
+    try:
+        restored = restore(disk, paths, DATA, clock)
+    except UnusableDirectory as error:
+        if "taken at the same time" not in str(error):
+            raise
+        rng.setstate(state)
+        with patch.object(Repair, "_report_outputs", lambda *_: None):
+            return restore(disk, paths, DATA, clock, allow_missing=True)
+    if not restored.is_consistent:
+        raise Violation(f"an inconsistent result was not refused: {restored.notes}")
+    return restored
+
+
 def _restore(
     backups: Backups | ClusterBackups, clock: SimClock, rng: random.Random
 ) -> tuple[list[SimDisk], RestoredNode]:
@@ -367,7 +387,7 @@ def _restore(
         if isinstance(backups, ClusterBackups):
             return backups.restore(clock.wall_ms(), rng)
         disk = backups.storage.copy()
-        restored = restore(disk, list(backups.paths.values()), DATA, clock)
+        restored = _restore_nodes(disk, list(backups.paths.values()), clock, rng)
     disk.crash()
     disk.remove_directory(BACKUPS)
     return [disk], restored

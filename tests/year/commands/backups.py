@@ -1,6 +1,7 @@
 """The operator takes backups, verifies them, and restores them."""
 
 import re
+import shlex
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -191,12 +192,14 @@ async def restore_topic(office: Office) -> None:
         topics = owed.existing
     await make_room_for_a_topic(office)
     topic, name = office.rng.choice(topics), office.new_name(f"{PREFIX}copy")
-    flags += [f"--as={name}", f"--keys={office.backup_keys}"]
+    flags += [f"--as={name}", f"--keys={office.backup_keys}", "--keep-expired"]
     ended = await office.under_load(
         office.site.run("topic", "restore", topic.name, office.backup_location, *flags)
     )
     restored = _result_of_restore(ended)
     _give_up_what_is_named(office, owed, restored["notes"])
+    for line in restored["expired"]:  # the ledger expects the limits of the original
+        await office.site.succeed(*shlex.split(line.split("`")[1])[1:])
     topic.name = name
     office.ledger.topics[name] = topic
 

@@ -1,4 +1,4 @@
-"""``client.backup``: copies the data behind a client into a directory that ``file:`` opens.
+"""``client.backup``: copies the data behind a client into a directory that ``file:`` reads.
 
 It is a backup of a cluster into a temporary folder, followed by its restore as one node. So it
 reads through the client's connection, and needs no access to the original's files. All files are
@@ -143,7 +143,7 @@ class _Copy:
             self._destination,
             self._keys,
             on_end=self._complete,
-            keeps_level=True,
+            is_backup=True,
         )
 
     def end(self) -> None:

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from quorumlog._base.quoting import command_line, shell_words
+from quorumlog._base.quoting import command_line, shell_word, shell_words
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.logs.commands import json_option
 from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.protocol.directory_address import spelling_of
 
 if TYPE_CHECKING:
     from quorumlog.backups import NodeBackup, RestoredNode
@@ -34,7 +35,7 @@ _MIB = 1024 * 1024
 keep_expired_option = click.option(
     "--keep-expired",
     is_flag=True,
-    help="Turn off time-based retention where it would delete restored records at once.",
+    help="Turn off the age limits that restored records have passed, until you set them again.",
 )
 
 
@@ -72,6 +73,7 @@ def backup(
 
     print_warnings()
     path = absolute_path("DIR", source)
+    # An incomplete backup is better than none, and the exit code tells a scheduler of it.
     back_up = _back_up_node if is_node(SystemDisk(), path) else _back_up_log
     is_complete = back_up(context, path, target, keys)
     if is_complete or allow_missing:
@@ -106,7 +108,7 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
     """Print the result, and return whether the backup is complete."""
     from quorumlog.backups import back_up_node
 
-    copied = back_up_node(source, target, keys=keys)
+    copied = back_up_node(source, target, keys=keys, allow_missing=True)
     is_complete = not copied.left_out and not copied.skipped
     if context.json:
         print_json({"backup": target, **asdict(copied), "complete": is_complete})
@@ -129,7 +131,7 @@ def _back_up_log(context: CliContext, source: str, target: str, keys: str | None
 
     for message in omitted_key_files(source):
         print_note(message, context.json)
-    copied = back_up(source, target, keys=keys)
+    copied = back_up(source, target, keys=keys, allow_missing=True)
     if context.json:
         print_json({"backup": target, **asdict(copied), "complete": not copied.left_out})
     else:
@@ -163,7 +165,8 @@ def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
     "--allow-missing",
     is_flag=True,
     help="Create partitions that are missing in all backups as empty ones, keep older "
-    "segments whose key is missing, and restore even if other records are missing.",
+    "segments whose key is missing, and restore even if other records are missing or the "
+    "result is inconsistent.",
 )
 @click.option(
     "--object-storage",
@@ -194,10 +197,11 @@ def restore(
 ) -> int:
     """Create a directory from the backup of a log or of nodes.
 
-    BACKUP comes from `quorumlog backup`, and is not changed. From a log's backup, DIR becomes the
-    same log. From backups of a cluster's nodes, DIR becomes the first node of a new cluster, in the
-    newest consistent state: start it with `quorumlog serve --data-dir DIR`. For a cluster backup,
-    use `quorumlog cluster restore`.
+    BACKUP comes from `quorumlog backup` or `client.backup`, and is not changed. From a log's
+    backup, DIR becomes the same log. From the others, DIR becomes the first node of a new cluster,
+    in the newest consistent state: start it with `quorumlog serve --data-dir DIR`, or connect to
+    `file:DIR`. A result that would be inconsistent or miss records is refused. For a cluster
+    backup, use `quorumlog cluster restore`.
     """
     from quorumlog._base.runtime.system import SystemDisk, absolute_path
     from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
@@ -205,15 +209,18 @@ def restore(
     from quorumlog.embedded.backup import restore as restore_log
     from quorumlog.log.backup.destination import read_manifest
     from quorumlog.log.backup.kinds import BackupKind, check_restorable, restored_otherwise
+    from quorumlog.server.node.restored import origin_of_backup
 
     if is_cloud(sources[0]):
         raise restored_otherwise(
             resolved_location("BACKUP", sources[0]), BackupKind.CLUSTER, target
         )
-    kinds = BackupKind.LOG, BackupKind.NODE
-    check_restorable(SystemDisk(), absolute_path("BACKUP", sources[0]), target, *kinds)
-    manifest = read_manifest(SystemDisk(), absolute_path("BACKUP", sources[0]))
-    is_one_log = manifest.get("kind") == "log" or partition is not None
+    disk, first = SystemDisk(), absolute_path("BACKUP", sources[0])
+    is_of_directory = origin_of_backup(disk, first) is not None
+    is_one_log = partition is not None
+    if not is_of_directory:
+        check_restorable(disk, first, target, BackupKind.LOG, BackupKind.NODE)
+        is_one_log |= read_manifest(disk, first).get("kind") == "log"
     if is_one_log and len(sources) > 1:
         raise click.UsageError("only complete node backups can be restored together")
     print_warnings()
@@ -227,11 +234,11 @@ def restore(
             allow_missing=allow_missing,
         )
         _print_restored_log(context, target, copied)
-        return exit_code_of_log(context, copied.left_out, allow_missing)
+        return 0
     if is_one_log:
         copied = restore_log(sources[0], target, keys=keys, allow_missing=allow_missing)
         _print_restored_log(context, target, copied)
-        return exit_code_of_log(context, copied.left_out, allow_missing)
+        return 0
     restored = restore_node(
         sources,
         target,
@@ -241,17 +248,15 @@ def restore(
         object_storage=object_storage,
         keep_expired=keep_expired,
     )
-    flags = source_flags(object_storage, keys, allow_missing) + ["--keep-all"] * keep_all
-    template = "quorumlog restore {} {}" + " {}" * (len(sources) - 1)
-    command = command_line(template, *sources, target, options=[*flags, "--keep-expired"])
-    again = f"remove {target} and run `{command}`"
-    print_expired(context, restored.expired, "" if keep_expired else again)
+    print_expired(context, restored.expired)
     if context.json:
         print_json({"directory": target, **asdict(restored), "complete": has_everything(restored)})
     else:
         _print_restored_node(target, restored)
         print_next_steps(target, keys, object_storage, needs_bucket=bool(restored.needed_folders))
-    return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
+        if is_of_directory:
+            print(f"or connect to {shell_word(spelling_of(absolute_path('DIR', target)))}")
+    return 0
 
 
 def source_flags(object_storage: str | None, keys: Sequence[str], allow_missing: bool) -> list[str]:
@@ -262,31 +267,10 @@ def source_flags(object_storage: str | None, keys: Sequence[str], allow_missing:
     return [*flags, "--allow-missing"] if allow_missing else flags
 
 
-def print_expired(context: CliContext, lines: Sequence[str], way_to_keep: str) -> None:
-    """Name the topics with expired records. ``way_to_keep`` is empty if they are kept."""
+def print_expired(context: CliContext, lines: Sequence[str]) -> None:
+    """Name the topics with expired records, and when their limits apply again."""
     for line in lines:
         print_note(line, context.json)
-    if lines and way_to_keep:
-        print_note(f"to keep the expired records, {way_to_keep}", context.json)
-
-
-def exit_code_of_log(
-    context: CliContext, left_out: "Sequence[LeftOut]", allow_missing: bool
-) -> int:
-    """Return the exit code of a command that has copied a log, and advise if it lacks records."""
-    from quorumlog.log.backup.left_out import NOT_IN_BACKUP
-
-    if not left_out or allow_missing:
-        return 0
-    way_out = "the backup of the node to a new directory, with --partition and --object-storage"
-    if any(records.reason == NOT_IN_BACKUP for records in left_out):
-        way_out = "another backup to a new directory"
-    print_note(
-        "the result can be used, but is missing the records named above. To get them, restore "
-        f"{way_out}. --allow-missing accepts the result",
-        context.json,
-    )
-    return INCOMPLETE
 
 
 def has_everything(restored: "RestoredNode") -> bool:

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -593,8 +593,6 @@ def cluster_restore(
                 _print_start(context, command, plan, others, has_objects)
                 shortfalls.announce(lines)
 
-            advice = _way_to_keep(command, target, point, plan)
-            on_expiry = partial(print_expired, context, way_to_keep="" if keep_expired else advice)
             restored = await restore_cluster(
                 point,
                 plan,
@@ -603,7 +601,7 @@ def cluster_restore(
                 ring,
                 on_start,
                 keep_expired=keep_expired,
-                on_expiry=on_expiry,
+                on_expiry=partial(print_expired, context),
             )
         if context.json:
             print_json(_restore_document(target, point, others, restored, shortfalls.lines))
@@ -670,24 +668,6 @@ def _print_restored(target: str, point: "Point", plan: "Plan", restored: "Restor
     print_findings(restored)
     if restored.needed_folders:
         _print_dependence(point, restored)
-
-
-def _way_to_keep(command: _Repeat, target: str, point: "Point", plan: "Plan") -> str:
-    """Return how to repeat the restore of a cluster so that it keeps the expired records."""
-    if plan.number > 1:
-        return "restore all nodes again, beginning with --keep-expired on the first one"
-    flags = [*_point_flags(point, plan.time_ms or None), "--nodes", str(plan.nodes)]
-    again = command([*flags, "--keep-expired"])
-    return f"stop this restore or remove {target}, and run `{again}`"
-
-
-def _point_flags(point: "Point", time_ms: int | None) -> list[str]:
-    """Return the options with which another command restores the same point."""
-    flags = ["--backup", point.last.id]
-    if time_ms is not None:
-        time = datetime.fromtimestamp(time_ms / 1000, UTC)
-        flags += ["--at", time.isoformat(timespec="milliseconds")]
-    return flags
 
 
 def _print_dependence(point: "Point", restored: "RestoredNode") -> None:
@@ -787,7 +767,7 @@ def topic_restore(
 
     The topic keeps its settings, offsets, timestamps, key versions and checkpoints, and gets a new
     id. Its name must be unused, and it appears once it is complete. Exits with 1 if records may be
-    missing.
+    missing. A topic whose records have passed its age limits needs --keep-expired.
     """
     from quorumlog._base.runtime.system import SystemDisk
     from quorumlog.backups.cluster.calls import ClusterCalls
@@ -801,10 +781,6 @@ def topic_restore(
     context.creates_directory = True
     ring = key_files(keys)
     topic = new_name or name
-    options = ["--as", f"{topic}-kept", *source_flags(object_storage, keys, allow_missing)]
-    options += ["--replicas", str(replicas)] if replicas else []
-    options += ["--context", context.context_name] if context.context_name else []
-    options += (word for server in context.servers for word in ("--server", server))
     shortfalls = _Shortfalls(context, allow_missing)
 
     async def main() -> None:
@@ -815,9 +791,6 @@ def topic_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
-            flags = [*options, *_point_flags(point, time_ms), "--keep-expired"]
-            again = command_line("quorumlog topic restore {} {}", name, location, options=flags)
-            advice = "" if keep_expired else f"run `{again}`"
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)
                 restored = await restore_topic(
@@ -829,7 +802,7 @@ def topic_restore(
                     replicas or 0,
                     shortfalls.announce,
                     keep_expired=keep_expired,
-                    on_expiry=partial(print_expired, context, way_to_keep=advice),
+                    on_expiry=partial(print_expired, context),
                 )
         if context.json:
             more = {**asdict(restored), "complete": not shortfalls.lines}

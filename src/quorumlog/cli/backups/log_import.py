@@ -10,7 +10,6 @@ from dataclasses import asdict
 import click
 
 from quorumlog.cli.backups.backup import (
-    exit_code_of_log,
     print_left_out,
     print_next_steps,
     print_warnings,
@@ -48,7 +47,7 @@ from quorumlog.cli.output import print_json
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Exit with 0 even if a replica's records in object storage are not imported.",
+    help="Import the copy of a replica even if it lacks records in object storage.",
 )
 @json_option
 @pass_context
@@ -79,10 +78,11 @@ def import_(
         data_dir,
         tables=tables,
         keys=keys,
+        allow_missing=allow_missing,
     )
     if context.json:
         print_json({"directory": data_dir, **asdict(imported), "complete": not imported.left_out})
-        return exit_code_of_log(context, imported.left_out, allow_missing)
+        return 0
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"
         print(f"imported {records} as topic {topic.name}")
@@ -92,4 +92,4 @@ def import_(
     print_next_steps(data_dir, keys)
     if not keys:
         print(f'or use it without `quorumlog serve`: quorumlog.connect("file:{data_dir}")')
-    return exit_code_of_log(context, imported.left_out, allow_missing)
+    return 0

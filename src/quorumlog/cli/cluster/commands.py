@@ -110,7 +110,8 @@ def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool)
     if (restored := info.restored) is not None:
         print(
             f"restored {local_time(restored.restore_ms)} from backups of cluster "
-            f"{restored.cluster_id}, made {local_time(restored.backup_ms)}"
+            f"{restored.cluster_id}, made {local_time(restored.backup_ms)}. For retention and "
+            "compaction, the age of restored records counts from the restore"
         )
     led = info.partitions - info.partitions_without_leader
     counts = [

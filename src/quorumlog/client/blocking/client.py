@@ -701,14 +701,15 @@ class Client(Coordinator):
     def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
         """Copy the data of ``file:`` or ``memory:`` into the new directory ``path``.
 
-        ``file:`` opens the copy. It has everything that was acknowledged before the call, and each
-        transaction completely or not at all. Other clients can write meanwhile. The directory
-        appears when it is complete and durable. This process writes it, and needs twice its space
-        for a moment.
+        ``file:`` opens the copy only for reading, and changes nothing in it. To write again, create
+        a directory from it with :func:`quorumlog.restore_node`.
+
+        The copy has everything that was acknowledged before the call, and each transaction
+        completely or not at all. Other clients can write meanwhile. The directory appears when it
+        is complete and durable. This process writes it, and needs twice its space for a moment.
 
         An encrypted copy (``keys="FILE"``) has no key indexes. The first read by key builds them,
-        which can time out for millions of events. Do that once without ``mode=ro``, which cannot
-        save them.
+        which can time out for millions of events. Only a restored directory saves them.
 
         Args:
             keys: the path of a key file, with which the copy is encrypted. Required if the data is.

@@ -21,6 +21,7 @@ from quorumlog._base.runtime.system import SystemDisk, SystemFile, SystemLock
 from quorumlog.errors import UnusableDirectory
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.runs import RUNS_NAME
+from quorumlog.server.node.storage import check_is_no_backup
 
 _SOCKETS: Final = tuple(
     name + suffix
@@ -51,7 +52,7 @@ _AFTER_IDENTITY: Final = (
     f"{shared.GROUPS_NAME}.list.new",
     f"{shared.GROUPS_NAME}.reserve",
     "key-indexes",
-    "node.last-run",
+    shared.LAST_RUN_NAME,
     RUNS_NAME,
 )
 """The names that a node creates only after the identity. Without it, they are the user's."""
@@ -60,7 +61,8 @@ _BEGINNING_BYTES: Final = 100
 
 def check_directory_is_ours(path: str) -> None:
     """Raise UnusableDirectory if a node would change a file in ``path`` that no node has created.
-    This changes nothing."""
+    That includes all files of a backup. This changes nothing."""
+    check_is_no_backup(SystemDisk(), path)
     taken = [name for name in _SOCKETS if _kind_of(f"{path}/{name}") not in (None, stat.S_IFSOCK)]
     identity = f"{path}/{shared.IDENTITY_NAME}"
     if not os.path.exists(identity):

@@ -13,9 +13,10 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from quorumlog._base.ports import Disk
+from quorumlog.protocol.shared_directory import LAST_RUN_NAME
 from quorumlog.server.cleaning.lone_clock import MAX_GAPS, ClockState, Gap
 
-NAME: Final = "node.last-run"
+NAME: Final = LAST_RUN_NAME
 
 _FORMAT: Final = 1
 _SIZE_BYTES: Final = 1024

@@ -181,6 +181,8 @@ class LocalNode:
         for executor in resources.executors:
             if isinstance(executor, ThreadExecutor | ExecutorShare):
                 stack.callback(executor.close)  # its writes end before the lock does
+        if not self._is_read_only:
+            data.note_start(resources.clock.wall_ms())
         self._form_cluster()
         identity = data.identity
         self._name = config.name or f"node-{identity.node_id[:8]}"

@@ -30,7 +30,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.scheduler import Work
@@ -43,7 +43,7 @@ from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.server.cleaning.open_partitions import Deletion, OpenPartition, OpenPartitions
-from quorumlog.server.cleaning.partition_ages import PartitionAges
+from quorumlog.server.cleaning.partition_ages import AgedRecords, PartitionAges
 from quorumlog.server.cleaning.retention import BUSY_INTERVAL_S
 from quorumlog.server.partition.bucket.objects import Extent
 from quorumlog.server.partition.compaction_state import CompactionState
@@ -58,13 +58,6 @@ MIN_DIRTY_RATIO: Final = 0.5
 record is read about twice."""
 
 _log = get_logger(__name__)
-
-
-class _Records(NamedTuple):
-    """The records before ``next_offset``, whose age counts from ``last_timestamp_ms``."""
-
-    next_offset: Offset
-    last_timestamp_ms: int
 
 
 class CompactionReconciler:
@@ -199,7 +192,7 @@ class CompactionReconciler:
             return False
         max_lag_s = _seconds(config.max_compaction_lag_ms)
         exceeds_max_lag = self._ages.is_older(replica, "max lag", max_lag_s)
-        is_late = exceeds_max_lag(_Records(Offset(first + 1), first_ms))
+        is_late = exceeds_max_lag(AgedRecords(Offset(first + 1), first_ms))
         if is_late and replica.log.active_base_offset <= first:
             # Only sealed segments are compacted, so seal the one with the late record.
             replica.trimmer.roll()
@@ -265,7 +258,7 @@ class CompactionReconciler:
             offset = min(offset, await self._last_records.offset_in(replica, aborted))
         if offset <= state.tombstones_before or not replica.serving:
             return False
-        horizon = _Records(state.horizon_offset, state.horizon_ms)
+        horizon = AgedRecords(state.horizon_offset, state.horizon_ms)
 
         def is_horizon_older(limit: str, age_ms: int) -> bool:
             is_older = self._ages.is_older(replica, limit, _seconds(age_ms), state.horizon_offset)

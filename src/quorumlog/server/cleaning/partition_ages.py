@@ -3,9 +3,14 @@
 A leader never deletes by age on the basis of its own wall clock alone. It uses the time that a
 majority of the nodes agrees on, otherwise that of the earliest clock, or the time for which the
 process itself has seen the records (:mod:`quorumlog.log.cleaning.record_ages`).
+
+In a restored cluster, a record counts as appended at the restore at the earliest. Otherwise the
+first turn would delete all that has become old in the backup.
 """
 
+from collections.abc import Callable
 from math import ceil
+from typing import NamedTuple
 
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime.logger import get_logger
@@ -14,9 +19,16 @@ from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.server.cleaning.lone_clock import LoneClock
-from quorumlog.types import RaftGroupId
+from quorumlog.types import Offset, RaftGroupId
 
 _log = get_logger(__name__)
+
+
+class AgedRecords(NamedTuple):
+    """The records before ``next_offset``, whose age counts from ``last_timestamp_ms``."""
+
+    next_offset: Offset
+    last_timestamp_ms: int
 
 
 class PartitionAges:
@@ -25,8 +37,12 @@ class PartitionAges:
     Call :meth:`update` before each turn over the partitions.
     """
 
-    def __init__(self, host: GroupHost, clock: Clock) -> None:
-        """``clock`` must be the clock that timestamps the batches: ``host.clock``."""
+    def __init__(
+        self, host: GroupHost, clock: Clock, restore_ms: Callable[[], int] = lambda: 0
+    ) -> None:
+        """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``restore_ms``
+        returns the time of the restore that has created the cluster, or 0."""
+        self._restore_ms = restore_ms
         self.lone_clock: LoneClock | None = None
         """The clock of a node without a network, which knows the time between its runs; or None."""
         self.first_due_ms: int | None = None
@@ -74,7 +90,13 @@ class PartitionAges:
         return by_limit[limit]
 
     def is_older(
-        self, replica: Replica, limit: str, age_s: float | None, seen_offset: int | None = None
+        self,
+        replica: Replica,
+        limit: str,
+        age_s: float | None,
+        seen_offset: int | None = None,
+        *,
+        deletes: bool = True,
     ) -> IsOlder:
         """The function that tells whether records are older than ``age_s``; None: they never are.
 
@@ -82,12 +104,16 @@ class PartitionAges:
             limit: a name for ``age_s``.
             seen_offset: the age of the records before it counts from now at the latest. None: the
                 high watermark.
+            deletes: False: the limit only moves records, so their age before a restore counts.
         """
         if age_s is None:
             return _never
         is_older = self._is_older(replica, limit, age_s, seen_offset)
+        restore_ms = self._restore_ms() if deletes else 0
 
         def noting(records: Aged) -> bool:
+            if records.last_timestamp_ms < restore_ms:
+                records = AgedRecords(records.next_offset, restore_ms)
             if is_older(records):
                 return True
             self.note_due(records.last_timestamp_ms, age_s)

@@ -126,7 +126,9 @@ class RetentionReconciler:
         waits until ``metadata`` is up to date, and returns whether it is. ``oldest_objects``
         returns some objects from the start of a partition on, without a request to the bucket."""
         self.partitions = OpenPartitions(node_id, host, metadata, confirm)
-        self.ages = PartitionAges(host, clock)
+        self.ages = PartitionAges(
+            host, clock, lambda: metadata.restored.restore_ms if metadata.restored else 0
+        )
         self.is_busy = False
         """Whether the last call has left further steps for the next one."""
         self._host = host

@@ -134,11 +134,19 @@ class IdentityFile:
     def load(self) -> Identity:
         """Return the identity, which exists, also during a recovery. Raises as
         :meth:`load_or_create`."""
+        identity = self.read()
+        # The process that wrote it may have died before this sync. Other nodes will know the
+        # identity, so it must be durable.
+        self._disk.sync_directory(self._directory)
+        return identity
+
+    def read(self) -> Identity:
+        """As :meth:`load`, but without a sync, which a read-only medium may refuse."""
         raw = read_file(self._disk, self._path)
         try:
             tree = json.loads(raw)
             self._check_level(_level(tree, "level"))
-            identity = _decode(tree)
+            return _decode(tree)
         except (
             ValueError,
             LookupError,
@@ -149,10 +157,6 @@ class IdentityFile:
         ) as error:
             expected = f"an identity of format {_FORMAT} or {_WITH_LEVEL}"
             raise Corrupt(self._path, 0, expected, repr(error), WAY_OUT) from error
-        # The process that wrote it may have died before this sync. Other nodes will know the
-        # identity, so it must be durable.
-        self._disk.sync_directory(self._directory)
-        return identity
 
     def _check_level(self, level: Level) -> None:
         if level > NEWEST:

@@ -26,15 +26,17 @@ from typing import Self
 from quorumlog._base.ports import Disk
 from quorumlog._base.runtime.cancellation import finish
 from quorumlog._base.runtime.logger import get_logger
-from quorumlog._base.runtime.system import ThreadExecutor
-from quorumlog.errors import DiskFull, LogLocked, OwnedByNode, UnusableDirectory
-from quorumlog.log.ownership import check_not_owned
+from quorumlog._base.runtime.system import SystemClock, ThreadExecutor
+from quorumlog.errors import Corrupt, DiskFull, LogLocked, OwnedByNode, UnusableDirectory
+from quorumlog.log.hard_state import read_hard_state
+from quorumlog.log.ownership import HARD_STATE_NAME, check_not_owned
 from quorumlog.log.segments.disk_errors import is_full
-from quorumlog.log.segments.paths import first_indexes_of, parent_of
+from quorumlog.log.segments.paths import MANIFEST_NAME, first_indexes_of, parent_of
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.server.node.identity import Identity, IdentityFile, random_id
+from quorumlog.types import METADATA_GROUP
 
 _log = get_logger(__name__)
 
@@ -73,6 +75,7 @@ class DataDirectory:
         self, disk: Disk, path: str, locks: ExitStack, prefix: str, new_id: Callable[[], str]
     ) -> None:
         self.groups = f"{path}/{GROUPS_NAME}"
+        self._disk = disk
         self._locks = locks
         self._file = IdentityFile(disk, path, prefix, new_id)
         self.identity: Identity = self._file.load_or_create()
@@ -137,6 +140,18 @@ class DataDirectory:
         """Store ``identity`` durably. This blocks."""
         self._file.save(identity)
         self.identity = identity
+
+    def note_start(self, now_ms: int) -> None:
+        """Call this before the node opens its logs (``restored.py``). This blocks."""
+        path = parent_of(self.groups)
+        if not _lacks_vote(self._disk, path):
+            return
+        from quorumlog.server.node.restored import note_first_start
+
+        try:
+            note_first_start(self._disk, path, now_ms)
+        except OSError as error:
+            raise unusable(path, error) from error
 
     def _ensure_group_list(self, disk: Disk) -> None:
         """Create the list of Raft groups if it is missing.
@@ -206,16 +221,37 @@ async def hold_directory(
     """
     from quorumlog._base.runtime.pinned_disk import PinnedDisk  # only nodes with a network get here
 
-    data = await finish(
+    def open_directory() -> DataDirectory:
         # The real path, because a symbolic link that is changed later must not split the data.
-        executors[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix, new_id)),
-        lambda data: stack.callback(data.release),
-    )
+        real = os.path.realpath(path)
+        check_is_no_backup(disk, real)
+        return DataDirectory.open(disk, real, prefix, new_id)
+
+    data = await finish(executors[0].run(open_directory), lambda data: stack.callback(data.release))
     for each in executors:
         stack.callback(each.close)
+    now_ms = SystemClock().wall_ms()
+    await executors[0].run(lambda: data.note_start(now_ms))
     if isinstance(disk, PinnedDisk):
         await executors[0].run(lambda: disk.pin(os.path.dirname(data.groups)))
     return data
+
+
+def check_is_no_backup(disk: Disk, path: str) -> None:
+    """Raise UnusableDirectory if a node that starts in ``path`` would change a backup."""
+    if disk.exists(f"{path}/{MANIFEST_NAME}") or _lacks_vote(disk, path):
+        from quorumlog.server.node.restored import refuse_backup
+
+        refuse_backup(disk, path)
+
+
+def _lacks_vote(disk: Disk, path: str) -> bool:
+    """Whether the directory has metadata, and may never have been started. Other starts are faster
+    without the imports of ``restored.py``."""
+    with suppress(OSError, Corrupt):
+        state, _ = read_hard_state(disk, f"{path}/{GROUPS_NAME}/{METADATA_GROUP}/{HARD_STATE_NAME}")
+        return state.vote is None
+    return False
 
 
 def _check_is_for_a_node(disk: Disk, path: str) -> None:

@@ -426,7 +426,7 @@ class UploadReconciler:
         segments, damage = await replica.trimmer.segments_before_damage()
         if damage is not None:
             replica.reads.report(damage)
-        is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
+        is_older = self._ages.is_older(replica, _LOCAL, limits.age_s, deletes=False)
         due = find_deletable(segments, limits, is_older, stable_offset_of(replica))
         start = replica.log.start_offset
         end = due.offset

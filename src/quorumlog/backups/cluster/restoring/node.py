@@ -74,7 +74,7 @@ async def restore_cluster(
     on_start: Callable[[Sequence[str], bool], None] = lambda shortfalls, has_objects: None,
     on_end: Callable[[RestoredNode], None] = lambda restored: None,
     *,
-    keeps_level: bool = False,
+    is_backup: bool = False,
     keep_expired: bool = False,
     on_expiry: Callable[[Sequence[str]], None] = lambda lines: None,
 ) -> RestoredNode:
@@ -84,8 +84,9 @@ async def restore_cluster(
         on_start: is called when nothing can refuse the restore any more, before the first write.
             It gets a line for everything that will be left out, and whether objects will be copied.
         on_end: is called with the result before the directory gets its name, and may refuse it.
-        keeps_level: the result has the feature level of the backup, and not the newest one.
-        keep_expired: turn off the age limits that would delete restored records at once.
+        is_backup: the result is the copy of ``client.backup``. It can only be read, and has the
+            feature level of the original, and not the newest one.
+        keep_expired: turn off the age limits that restored records have passed.
         on_expiry: gets ``RestoredNode.expired`` before the first write.
 
     Raises:
@@ -130,7 +131,8 @@ async def restore_cluster(
     # Step 3: make the logs agree, and write the node.
     nodes = [each.node_id for each in plan.of_all_nodes]
     cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
-    if keeps_level:
+    if is_backup:
+        cluster.is_backup = True
         # Release 0.2 would drop what says that a cluster is restored.
         cluster.level = max(metadata.level, LEVEL_0_3)
     with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}

@@ -99,7 +99,8 @@ async def restore_topic(
 
     Raises:
         NotFound: the backup does not have the topic, or lacks some of its records.
-        ConfigError: it had records in object storage, and the nodes have none.
+        ConfigError: it had records in object storage, and the nodes have none. Or it has expired
+            records, and ``keep_expired`` is not set.
         TopicExists, InvalidArgument, Unavailable, Corrupt
     """
     metadata, _ = await point.metadata()
@@ -125,9 +126,11 @@ async def restore_topic(
     on_start([*point.notes, *shortfalls, *on_deleted])
     await calls.describe()
     expiry = await find_expiry(point, topic, sources, calls.time_ms)
-    expired = [] if expiry is None else [expiry.text(new_name, is_kept=keep_expired)]
+    if expiry is not None and not keep_expired:
+        raise expiry.refusal()
+    expired = [] if expiry is None else [expiry.text(new_name, is_kept=True)]
     on_expiry(expired)
-    if expiry is not None and keep_expired:
+    if expiry is not None:
         topic = expiry.topic_without_limits
     staged = await _stage(calls, topic, new_name, replicas or topic.target_replicas)
     first_group = staged.partitions[0].group
