@@ -469,7 +469,9 @@ def _nodes(sweep: Sweep, directory: Path) -> None:
 
 
 def _recorders(sweep: Sweep, directory: Path) -> None:
-    application: Any = Application(env={"PERSISTENCE_MODULE": "quorumlog.eventsourcing"})
+    application: Any = Application(
+        env={"PERSISTENCE_MODULE": "quorumlog.eventsourcing", "QUORUMLOG_PATH": ":memory:"}
+    )
     aggregate = Aggregate()
     aggregate.trigger_event(Aggregate.Event)
     application.save(aggregate)

@@ -5,8 +5,8 @@ import pytest
 def settings(monkeypatch):
     """The library reads its settings from the environment. Logs are in memory."""
     monkeypatch.setenv("PERSISTENCE_MODULE", "quorumlog.eventsourcing")
-    for setting in ("QUORUMLOG_PATH", "QUORUMLOG_SERVER"):
-        monkeypatch.delenv(setting, raising=False)
+    monkeypatch.setenv("QUORUMLOG_PATH", ":memory:")
+    monkeypatch.delenv("QUORUMLOG_SERVER", raising=False)
 
 
 @pytest.fixture

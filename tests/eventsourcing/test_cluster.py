@@ -17,6 +17,7 @@ pytestmark = pytest.mark.cluster
 class ClusterCase:
     @pytest.fixture(autouse=True)
     def _factory(self, quorumlog_server, monkeypatch):
+        monkeypatch.delenv("QUORUMLOG_PATH")
         monkeypatch.setenv("QUORUMLOG_SERVER", quorumlog_server)
         self.factory = QuorumlogFactory(os.environ)
         yield

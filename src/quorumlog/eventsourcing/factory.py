@@ -40,8 +40,8 @@ class QuorumlogFactory(
 
     They are directories in ``QUORUMLOG_PATH``, or topics of the cluster ``QUORUMLOG_SERVER``. Those
     of the application ``Orders`` are ``orders_events``, ``orders_snapshots``, ``orders_tracking``
-    and ``orders_decisions``. Without these settings, the logs are in memory, and belong to one
-    factory.
+    and ``orders_decisions``. One of the two settings is required. With ``QUORUMLOG_PATH`` set to
+    ``:memory:``, the logs are in memory, and belong to one factory.
     """
 
     QUORUMLOG_PATH = "QUORUMLOG_PATH"

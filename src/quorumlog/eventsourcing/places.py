@@ -9,6 +9,7 @@ from quorumlog._base.runtime.system import real_path, refuse_address
 from quorumlog._shared.net.tls.settings import Tls
 from quorumlog._shared.permissions.tokens import chosen_token, digest_of
 from quorumlog.embedded import open as open_log
+from quorumlog.errors import ConfigError
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.cleaning.compaction_plan import Compaction
 
@@ -49,6 +50,12 @@ def place_of(path: str | None, servers: str | None, environment: Mapping[str, st
         if token:
             name += f" with token {digest_of(token)[:16]}"
         return Place(name, partial(_open_topic, servers, tls, token), records_losses=True)
+    if not path:
+        raise ConfigError(
+            "neither QUORUMLOG_SERVER nor QUORUMLOG_PATH is set, so the events would not be "
+            "stored: set QUORUMLOG_SERVER to an address such as file:data/. For a test in memory, "
+            f"set QUORUMLOG_PATH to {_IN_MEMORY}"
+        )
     return Place(f"{_IN_MEMORY}{next(_NUMBERS)}", _open_in_memory)
 
 
