@@ -107,12 +107,6 @@ async def test_create_tables_does_not_commit_with_asyncio(engine):
 def test_a_projection_leaves_uncommitted_changes_alone(engine, caller, store):
     projection = Projection("empty")
     run(caller, "INSERT INTO notes VALUES (1)")
-    if is_mysql(engine):  # it does not tell whether there are changes
-        with pytest.warns(RuntimeWarning, match="commit it first"):
-            runner = ProjectionRunner(projection, store, caller)
-        assert committed(engine) == [1]
-        runner.catch_up()
-        return
     with pytest.raises(ConfigError, match="commit it first"):
         ProjectionRunner(projection, store, caller)
     with pytest.raises(ConfigError, match="commit it first"):

@@ -331,3 +331,21 @@ def test_an_outage_that_a_handler_meets_uses_no_attempt(store: EventStore, path:
     with ProjectionRunner(projection, store, path, attempts=1, set_aside=True) as runner:
         runner.wait_for(place_orders(store, "Ada"))
     assert orders_in(path) == {"Ada": 1}
+
+
+def test_a_repeated_handler_gets_the_data_as_it_is_stored(store: EventStore, path: Path) -> None:
+    totals = Projection("totals")
+    table = totals.table("totals", "total INTEGER")
+    fail_once = failing("Eve", times=1)
+
+    @totals.on("paid")
+    def add(event: Event, db: sqlite3.Connection) -> None:
+        event.data["total"] -= 10
+        db.execute(f"INSERT INTO {table} VALUES (?)", [event.data["total"]])
+        fail_once(event, db)
+
+    for customer in ("Ada", "Bob", "Eve"):
+        store.append(customer, NewEvent({"customer": customer, "total": 100}, "paid"))
+    ProjectionRunner(totals, store, path).catch_up()
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("SELECT total FROM totals").fetchall() == [(90,)] * 3

@@ -10,7 +10,6 @@ uncommitted changes, which a projection must neither commit nor roll back.
 
 import os
 import sqlite3
-import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Literal, Protocol
@@ -101,28 +100,18 @@ def refuse_uncommitted_work(database: Database) -> None:
     """Call this before the first statement on a connection that the program may have used.
 
     Projections commit and roll back, which would also decide about the changes of the program. A
-    transaction without changes is ended. If the server does not tell, a refusal would stop programs
-    that have only read, and a rollback could lose changes. So it is committed, with a warning.
+    transaction without changes is ended. If the server does not tell, the program has to end it:
+    a rollback could lose its changes, and a commit could store half of its work.
 
     Raises:
-        ConfigError: the transaction has changes. It stays as it is.
+        ConfigError: the transaction has changes, or may have some. It stays as it is.
     """
-    has_changes = database.has_uncommitted_work()
-    if has_changes:
+    if database.has_uncommitted_work() is not False:
         raise ConfigError(
             "the connection has an open transaction, which the projection would end: commit it "
             "first, or roll it back"
         )
-    if has_changes is None:
-        warnings.warn(
-            "the projection commits the open transaction of the connection, because MySQL and "
-            "MariaDB do not tell whether it has changes: commit it first, or roll it back",
-            RuntimeWarning,
-            stacklevel=2,
-        )
-        database.commit()
-    else:
-        database.rollback()
+    database.rollback()
 
 
 def server_has_uncommitted_work(database: Database) -> bool | None:

@@ -387,7 +387,10 @@ class ProjectionLoop:
                 begin, count, attempts = begin + len(chunk), self._limit, 0
                 if session.blocks_writers and elapsed_s > _TRANSACTION_S / 4:
                     self._paused_until_s = begin_s + elapsed_s * (1 + _PAUSE_SHARE)
-            elif failure.preceding > 0:
+                continue
+            # The rollback does not undo what the handlers have changed in the events' data.
+            events[begin : begin + len(chunk)] = [event._unread() for event in chunk]
+            if failure.preceding > 0:
                 # The events before the failed one were rolled back with it. Apply them alone.
                 count = failure.preceding
             elif isinstance(failure.error, OUTAGE_ERRORS) and not self.is_job:

@@ -82,7 +82,8 @@ class ReadModel:
                 # Until the end of this transaction, the runner applies no events.
                 self._state.version(version, lock=True)
                 self._delete(event.position)
-                self._projection.apply(event, database.handle)
+                # An earlier attempt may have changed the data of `event`.
+                self._projection.apply(event._unread(), database.handle)
         except NotFound:
             raise
         except Exception as error:
