@@ -14,6 +14,9 @@ from fastcrc.crc64 import xz as crc64
 from quorumlog.types import Offset
 
 TYPE: Final = "type"
+CODEC: Final = "codec"
+DELETION_TYPE: Final = b"quorumlog.stream-deleted"
+"""The type of the tombstone with which an event store deletes a stream."""
 LABEL_TAGS: Final = {TYPE: b"t", "correlation-id": b"c", "subject": b"s"}
 """The headers of events by which the index finds records, with the first byte of their labels."""
 

@@ -34,6 +34,7 @@ from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.reading import NO_VERSION, decode_versioned
 from quorumlog.log.key_index.recent import Newest, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Entry
+from quorumlog.log.key_index.stream_guard import check_no_streams, plainly_deleted
 from quorumlog.log.key_index.versions import with_versions
 from quorumlog.types import (
     ABSENT,
@@ -72,9 +73,10 @@ class ParsedAppend:
         plain: the decompressed body.
         newest: the newest entry of each key, as the last check has found it.
         other_offsets: those of further records on which the outcome of that check depends.
+        uploaded: the records that a check has asked for with ``UploadsNeeded``.
     """
 
-    __slots__ = ("conditions", "draft", "newest", "other_offsets", "plain", "records")
+    __slots__ = ("conditions", "draft", "newest", "other_offsets", "plain", "records", "uploaded")
 
     def __init__(self, draft: Draft, conditions: ExpectedVersions | None) -> None:
         self.draft = draft
@@ -83,6 +85,7 @@ class ParsedAppend:
         self.records, _ = key_index.keyed_records(self.plain)
         self.newest: Newest = {}
         self.other_offsets: list[int] = []
+        self.uploaded: dict[int, VersionedRecord | None] = {}
 
     def names(self) -> set[bytes]:
         """Its keys and record ids. An append with none of them cannot change its outcome."""
@@ -102,12 +105,18 @@ class ParsedAppend:
 
 
 class KeyedAppends:
-    """The checks for the next append to one log."""
+    """The checks for the next append to one log.
+
+    Attributes:
+        may_have_streams: False for a compacted topic, which an event store cannot use. Its many
+            tombstones then cost no reads.
+    """
 
     def __init__(self, recent: RecentKeys, compression_level: int | None = None) -> None:
         """With ``compression_level``, all batches are compressed. Otherwise only those that their
         producers have compressed."""
         self.recent = recent
+        self.may_have_streams = True
         self._index = recent.index
         self._compression_level = compression_level
 
@@ -117,12 +126,14 @@ class KeyedAppends:
 
         Without ``conditions``, the ids of the records are not checked either. Then a batch gets no
         versions if the index is far behind. The index assigns them later, in the order of the log.
+        Only a batch that :meth:`needs_index` has to wait.
 
         Raises:
             KnownRecordId: the log has the record already. This is checked first.
             ConditionFailed: nothing may be appended.
             IndexBehind
-            InvalidArgument: the batch is too large with the versions.
+            InvalidArgument: the batch is too large with the versions, or has a tombstone for the
+                stream of an event store (``stream_guard.py``).
             InvalidBatch: the body is not a ``RecordBatch``.
         """
         if draft.kind is not Kind.RECORDS:
@@ -130,11 +141,15 @@ class KeyedAppends:
         try:
             self.recent.follow()
         except IndexBehind:
-            if conditions is not None or self._index.is_damaged:
+            if conditions is not None or self._index.is_damaged or self.needs_index(draft):
                 raise
             plain = decompress(draft.body, draft.codec)
             return PreparedBatch(with_versions(draft, plain, (), self._compression_level), (), ())
         return self.recent.expect(self.check(ParsedAppend(draft, conditions)))
+
+    def needs_index(self, draft: Draft) -> bool:
+        """Whether only the index can tell if ``draft`` would delete a stream."""
+        return self.may_have_streams and has_plain_tombstones(draft)
 
     def check(self, append: ParsedAppend) -> PreparedBatch:
         """The part of :meth:`prepare` after ``follow``. It changes nothing, so any thread may run
@@ -149,6 +164,9 @@ class KeyedAppends:
             stamp = self._index.removal_stamp
             self._check_record_ids(append, stamp)
             self._check(append, stamp)
+        deleted = plainly_deleted(append.records) if self.may_have_streams else []
+        if deleted:
+            check_no_streams(self.recent, deleted, append.newest, append.uploaded)
         return self.recent.next_versions(append.records, append.newest)
 
     def _check_record_ids(self, append: ParsedAppend, stamp: Hashable) -> None:
@@ -227,6 +245,11 @@ class KeyedAppends:
             if wanted.key is not None:
                 versions.append(NO_VERSION if earlier is None else earlier.version)
         return Appended(first, tuple(versions), is_duplicate=True)
+
+
+def has_plain_tombstones(draft: Draft) -> bool:
+    """Whether ``draft`` has a tombstone that is not a deletion by an event store."""
+    return draft.kind is Kind.RECORDS and bool(plainly_deleted(ParsedAppend(draft, None).records))
 
 
 def _content(record: Record | VersionedRecord) -> RecordData:

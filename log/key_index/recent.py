@@ -344,6 +344,13 @@ class RecentKeys:
                 found[key] = self.index.newest(key)
         return found[key]
 
+    def oldest(self, key: bytes) -> Entry | None:
+        """The oldest record of ``key`` that is not deleted. It may be a tombstone."""
+        recent = self._entries.get(key)
+        if recent and recent[0].is_tombstone:
+            return recent[0]
+        return next(iter(self.index.entries(key, 0, 1) or recent or ()), None)
+
     def next_versions(self, records: Sequence[KeyedRecord], found: Newest) -> tuple[int, ...]:
         """The versions that ``records`` get at the end of the log. A key may occur several
         times."""

@@ -21,7 +21,7 @@ from structlog.testing import capture_logs
 
 import quorumlog
 from quorumlog.eventsourcing import QuorumlogFactory
-from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore import EventStore, NewEvent
 from support.overtaken_reads import changing
 
 pytestmark = pytest.mark.usefixtures("on_disk")
@@ -85,7 +85,7 @@ def test_an_event_store_can_append_and_delete_events(factory, tmp_path):
 def test_an_aggregate_that_an_event_store_has_deleted_can_be_created_again(factory):
     recorder = factory.application_recorder()
     recorder.insert_events([event("order-1", 1), event("order-1", 2)])
-    recorder._log.append(None, key=b"order-1")
+    EventStore(recorder._log).delete("order-1")
     recorder.insert_events([event("order-1", 1)])
     assert versions(recorder.select_events("order-1")) == [1]
     with pytest.raises(IntegrityError):

@@ -8,9 +8,10 @@ from uuid import UUID
 
 from quorumlog._base.scalars import warn_of_seconds
 from quorumlog.eventstore.event_ids import new_event_id
+from quorumlog.log.format.indexed import CODEC as CODEC
+from quorumlog.log.format.indexed import DELETION_TYPE, tags_of
 from quorumlog.log.format.indexed import TAGS as TAGS
 from quorumlog.log.format.indexed import TYPE as TYPE
-from quorumlog.log.format.indexed import tags_of
 from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subclassable
 from quorumlog.types import SUBJECT as SUBJECT
 
@@ -28,11 +29,10 @@ Expected = int | KeyState | None
 """The expected version of a stream: that of its newest event, ``ABSENT``, ``PRESENT``, or None for
 any. It is the type of ``expected`` in ``store.append``."""
 
-STREAM_DELETED: Final = "quorumlog.stream-deleted"
+STREAM_DELETED: Final = DELETION_TYPE.decode()
 """The type of the event that :meth:`EventStore.delete` appends. It has no data. Compare
 ``event.type`` with it in a subscription, to remove what you have derived from the stream."""
 
-CODEC: Final = "codec"
 SCHEMA: Final = "schema"
 CORRELATION_ID: Final = "correlation-id"
 CAUSATION_ID: Final = "causation-id"

@@ -321,10 +321,3 @@ def is_event_within(
         return lambda record: is_event(record, types)
     times = wanted.times
     return lambda record: is_event(record, types) and record.event_time_ms in times
-
-
-def is_of_a_store(record: VersionedRecord) -> bool:
-    """Whether ``record`` has all headers of an event, or deletes a stream."""
-    headers = record.headers
-    is_typed = CODEC in headers or headers.get(TYPE) == STREAM_DELETED.encode()
-    return is_typed and TYPE in headers and RECORD_ID in headers

@@ -22,6 +22,7 @@ from quorumlog.cli.main import run
 from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.reports.documents import as_base64, record_document
+from quorumlog.eventstore import NewEvent
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.server.http import events, limits, reading
@@ -833,3 +834,12 @@ async def test_only_a_matching_record_ends_a_wait(api, client, topic, waiting):
         await until(lambda: waiting)
         await client.append_at(topic, 0, offset, [value])
     assert values(await page) == ["needle"]
+
+
+async def test_a_tombstone_does_not_delete_an_event_stream(api, client, name):
+    store = client.event_store(name)
+    await store.append("a", NewEvent(1, "paid"))
+    body = json.dumps([{"key": "a", "value": None}]).encode()
+    status, message = await api.error(f"POST /topics/{name}/batches", body)
+    assert (status, "is a stream of an event store" in message) == (400, True)
+    assert await store.version("a") == 0

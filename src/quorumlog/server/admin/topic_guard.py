@@ -37,6 +37,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.stream_guard import is_of_a_store
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
@@ -242,8 +243,6 @@ class TopicGuard:
 
     async def _has_events_from(self, name: str, topic_id: TopicId, offset: int, end: int) -> bool:
         """Whether a few reads from ``offset`` on find a record of an event store."""
-        from quorumlog.eventstore.translation import is_of_a_store
-
         for _ in range(_SAMPLE_READS):
             if offset >= end:
                 break

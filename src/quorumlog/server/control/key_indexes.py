@@ -17,6 +17,7 @@ from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import lacks_space, without_advice
 from quorumlog.log.segments.paths import KEY_INDEXES
+from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.readiness import KEY_INDEX, Backlog
 from quorumlog.replication.replica import Replica
@@ -167,7 +168,7 @@ class KeyIndexReconciler:
 
     async def _reconcile(self) -> float | None:
         assigned = {
-            partition.group
+            partition.group: topic.config
             for topic, partition in self._metadata.groups_of(self._node_id)
             if topic.config.key_index
         }
@@ -186,9 +187,11 @@ class KeyIndexReconciler:
                 replica.readiness.state_discarded()
             elif replica is not None:
                 replica.readiness.check()
+        for group, index in self.indexes.items():
+            index.appends.may_have_streams = assigned[group].cleanup != COMPACT
         # Old metadata may not show an index that is needed, and rebuilding one takes long.
         if self._is_caught_up():
-            await self._remove_unused(assigned)
+            await self._remove_unused(set(assigned))
         for index in self.indexes.values():
             index.advance()
             index.maintain()

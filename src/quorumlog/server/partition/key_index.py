@@ -33,15 +33,17 @@ from quorumlog.errors import (
     InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
+    Overloaded,
     QuorumlogError,
     StorageError,
     Unavailable,
 )
-from quorumlog.log.format.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex
 from quorumlog.log.key_index.queries import SearchCondition
+from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.recent import RECORD_BYTES, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.throttle import Stopped
@@ -53,7 +55,7 @@ from quorumlog.server.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.server.partition.key_memory import KeyMemory
 from quorumlog.server.partition.key_pages import IndexPages, KeyPages
 from quorumlog.server.partition.uploaded import UploadedRecords, count_offsets
-from quorumlog.types import ExpectedVersions, Offset
+from quorumlog.types import ExpectedVersions, Offset, VersionedRecord
 
 _log = get_logger(__name__)
 
@@ -172,7 +174,7 @@ class PartitionKeyIndex:
         """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
 
         Only for the leader, which must append the batch before the next call, or not at all. Raises
-        what that method raises, and also LookupNeeded and NotLeader.
+        what that method raises, and also LookupNeeded, NotLeader and Overloaded.
         """
         if conditions is not None and self.must_wait_for_build:
             raise IndexBehind
@@ -183,9 +185,14 @@ class PartitionKeyIndex:
             prepared = self.lookups.prepare(draft, conditions)
         except LookupNeeded as lookup:
             raise LookupNeeded(partial(self._look_up, lookup.wait, added_bytes)) from None
-        except (IndexBehind, Corrupt):
+        except (IndexBehind, Corrupt) as error:
             if conditions is not None:
                 raise
+            if self.appends.needs_index(draft):
+                self.advance()
+                raise Overloaded(
+                    f"{INDEX_IS_BUILT}, and a tombstone has to wait for that: try again later"
+                ) from error
             # An append without conditions does not have to wait for the rebuild.
             return PreparedBatch(draft, (), ())
         if self.recent.held_records > _HELD_RECORDS and not self._stall:
@@ -507,6 +514,19 @@ class PartitionKeyIndex:
             return await self.uploaded.batch_at(offset)
         check_leads()
         return batch
+
+    async def uploaded_record(self, offset: int) -> VersionedRecord | None:
+        """The record at ``offset``, which only the bucket has. None: it is removed. Raises as the
+        reads of ``UploadedRecords``."""
+        try:
+            batch = await self.uploaded.batch_at(offset)
+        except OffsetOutOfRange:
+            return None
+        if batch.header.kind is not Kind.RECORDS:
+            return None
+        decode = partial(decode_versioned, batch.header, batch.body, offset)
+        records = await self.replica.reads.in_thread(decode, Work.BULK_WRITE)
+        return records[0] if records and records[0].offset == offset else None
 
     @property
     def covered_index(self) -> int:

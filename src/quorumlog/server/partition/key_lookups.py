@@ -25,8 +25,9 @@ from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.queries import ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
+from quorumlog.log.key_index.stream_guard import UploadsNeeded
 from quorumlog.replication.replica import Replica
-from quorumlog.types import ExpectedVersions
+from quorumlog.types import ExpectedVersions, VersionedRecord
 
 if TYPE_CHECKING:
     from quorumlog.log.key_index.query_check import QueryCheck
@@ -56,6 +57,9 @@ class KeysOwner(Protocol):
 
     def count_keys(self) -> None:
         """Called after a thread has changed the recent keys."""
+
+    async def uploaded_record(self, offset: int) -> VersionedRecord | None:
+        """The record at ``offset``, from object storage. None: it is removed."""
 
 
 class _LookedUp(NamedTuple):
@@ -271,6 +275,10 @@ class KeyLookups:
             try:
                 # Not as a read, or it would wait behind the replays of this client.
                 outcome = await run(check, Work.BULK_WRITE)
+            except UploadsNeeded as needed:
+                for offset in needed.offsets:
+                    append.uploaded[offset] = await self._owner.uploaded_record(offset)
+                continue
             except InvariantViolation:
                 raise
             except Exception as error:

@@ -12,6 +12,7 @@ from quorumlog.errors import (
     Closed,
     InvalidArgument,
     InvariantViolation,
+    NotLeader,
     OutOfOrderSequence,
     ProducerForgotten,
     WrongExpectedOffset,
@@ -19,9 +20,10 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
+from quorumlog.log.key_index.appends import has_plain_tombstones
 from quorumlog.protocol.advice import LOST_ENDS, LOST_FENCE, LOST_OUTPUTS
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.protocol.topic_config import AS_PRODUCED
+from quorumlog.protocol.topic_config import AS_PRODUCED, COMPACT
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.access.quotas.storage import Storage
@@ -324,10 +326,13 @@ class WriteBroker(ReplicaBroker):
         return done
 
     def _with_versions(self, led: LedPartition, draft: Draft) -> Draft:
-        """Add the versions of the records, for a partition that has a key index. Raises
-        LookupNeeded."""
-        index = self._key_indexes[led.group]
-        if index.replica is not led.replica:
+        """Add the versions of the records, for a partition that has a key index. Raises as
+        ``PartitionKeyIndex.prepare``."""
+        index = self._key_indexes.get(led.group)
+        if index is None or index.replica is not led.replica:
+            is_compacted = self._topics[led.group].config.cleanup == COMPACT
+            if not is_compacted and has_plain_tombstones(draft):
+                raise NotLeader("the key index of this partition is being opened")
             return draft
         if draft.codec != CODEC_NONE:
             led.check_has_room(draft)  # the versions make it necessary to compress again
@@ -352,7 +357,8 @@ class WriteBroker(ReplicaBroker):
             topic = self._topics[led.group] = self._metadata.topic_of(led.group)
         if topic.config.table:
             raise is_a_table(topic, "appended to")
-        if led.group in self._key_indexes and not (has_versions or draft.flags):
+        has_index = topic.config.key_index or led.group in self._key_indexes
+        if has_index and not (has_versions or draft.flags):
             draft = self._with_versions(led, draft)
         if draft.flags:
             self.check_takes_transactions(topic.name)
