@@ -99,7 +99,7 @@ def on_bare_log(path: Path, work: Work) -> Iterator[Command]:
 
 
 def _command_on(store: EventStore, work: Work) -> Command:
-    accounts = store.aggregates(_Account, _Account.apply)
+    accounts = store.aggregates(_Account, _Account.apply, version=1, snapshot_every=16)
 
     def execute(stream: str) -> None:
         accounts.execute(stream, _Account.deposit)

@@ -25,27 +25,20 @@ Exceptions = Mapping[str, Mapping[str, str]]
 _NODE: Final = "runs only in a node's own process"
 _FORK_SERVER: Final = "runs in its own process, from which the nodes of test clusters are forked"
 _SIGNALS: Final = "nothing else tells a signal handler's exception from the library's own"
-_SNAPSHOTS: Final = "released aggregates rely on a change of their code to invalidate snapshots"
-_RETRIES: Final = "released commands rely on an error if a conflict finds their inputs consumed"
 
 _EAGER: Final = "asyncio to start a task (see runtime/tasks.py)"
 
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {
-        "_released/retry_check.py": _RETRIES,
         "_base/signal_handlers.py": _SIGNALS,
         "_base/program_warnings.py": "a warning names the program's line, and its own arguments",
         "server/node/loop_watch.py": "logs where a node's event loop is blocked",
         "tracing/spans.py": "formats a traceback without source lines and messages",
     },
     "bytecode": {
-        "_released/retry_check.py": _RETRIES,
         "_base/signal_handlers.py": _SIGNALS,
-        "_released/dynamic_code.py": _SNAPSHOTS,
-        "_released/function_parts.py": _SNAPSHOTS,
     },
     "heap scans": {
-        "_released/retry_check.py": _RETRIES,
         "_shared/net/grpc_use.py": "a fork must collect closed channels first, and keep others",
         "testing/fork_server.py": _FORK_SERVER,
     },

@@ -67,7 +67,10 @@ async def start_quorumlog(
     async def decide(pair: str) -> None:
         tags = pair.split()
         students, courses = (Query([_TYPE], [tag]).fold(int, add) for tag in tags)
-        await store.decide((students, courses), enroll, tags, command_id=uuid4().hex)
+        # The data of an event is random, so its decision is not repeatable.
+        await store.decide(
+            (students, courses), enroll, tags, command_id=uuid4().hex, max_attempts=50
+        )
 
     return System(f"{name}, `decide`", decide, pids)
 

@@ -86,7 +86,10 @@ async def start_quorumlog(
         await store.append_batch(new_events(batch))
     if not executes:
         return System(name, partial(load_and_append, store), pids)
-    totals = store.aggregates(int, lambda total, event: total + event.data["amount"], version=1)
+    # The data of an event is random, so its decision is not repeatable.
+    totals = store.aggregates(
+        int, lambda total, event: total + event.data["amount"], max_attempts=50
+    )
 
     def decide(total: int) -> NewEvent:
         check_total(total)

@@ -1,7 +1,4 @@
-"""The manual's programs and ``examples/`` use only public names, and only the recommended ways.
-
-``_released/test_recommended_ways.py`` checks that those need no inspection of the program.
-"""
+"""The manual's programs and ``examples/`` use only public names, and only the recommended ways."""
 
 import ast
 import re
@@ -86,9 +83,6 @@ def guessed_ways(tree: ast.AST) -> Iterator[tuple[int, str]]:
         match node:
             case ast.withitem(value, ast.expr() as target) | ast.Assign([target], value):
                 bindings.append((ast.unparse(target), value))
-            case ast.Call(ast.Attribute(_, "aggregates"), _, keywords):
-                if "version" not in [each.arg for each in keywords]:
-                    yield node.lineno, "pass `version=`"
             case ast.Call(ast.Attribute(ast.Name("consumer"), "commit"), [], []):
                 yield node.lineno, "pass the finished records to `commit`"
     for source in (each for node in ast.walk(tree) for each in read_from(node)):
@@ -123,7 +117,6 @@ def test_the_examples_use_public_names_and_recommended_ways():
         ("c = client.group_consumer('a', 'g')\nc.getmany()", "use `work`"),
         ("next(client.consumer('a', checkpoint='c'))", "use `work`"),
         ("consumer.commit()", "finished records"),
-        ("store.aggregates(Account, Account.apply)", "version"),
     ],
 )
 def test_another_way_is_found(program, finding):

@@ -48,6 +48,7 @@ class Account:
 
 
 def accounts_of(store, **options):
+    options = {"version": 1, "snapshot_every": 16} | options
     return store.aggregates(Account, Account.apply, **options)
 
 
@@ -194,7 +195,8 @@ def test_a_deletion_removes_the_stored_snapshot(client, tmp_path):
         for store in (client.event_store("d", types=types), embedded):
             accounts_of(store, snapshot_every=1).execute("a", Account.move, 1)
             assert stored() == 1
-            store.delete("a")
+            # In a topic, a store object that has no aggregates deletes it.
+            (store if store is embedded else client.event_store("d")).delete("a")
             assert stored() == 0
 
 

@@ -40,6 +40,7 @@ def describe(event):
 
 
 def histories_of(store, **options):
+    options = {"version": 1, "snapshot_every": 16} | options
     return store.aggregates(History, History.apply, **options)
 
 
@@ -153,10 +154,10 @@ def test_a_stored_snapshot_is_continued_with_the_events_after_it(stores, request
         return [NewEvent(0, "counted") for _ in range(number)]
 
     store, other = stores
-    store.aggregates(int, count).execute("a", lambda _: events(20))
+    store.aggregates(int, count, version=1, snapshot_every=16).execute("a", lambda _: events(20))
     store.append("a", *events(later))
     requests()
-    assert other.aggregates(int, count).load("a").state == 20 + later
+    assert other.aggregates(int, count, version=1, snapshot_every=16).load("a").state == 20 + later
     assert requests().count("read") == reads
 
 

@@ -388,7 +388,7 @@ def test_such_fields_are_kept_in_a_snapshot(tmp_path):
     for is_first in (True, False):
         seen.folds = 0
         with quorumlog.open_event_store(tmp_path, types=types_for(event), fsync="never") as store:
-            bookings = store.aggregates(Booking, Booking.apply, snapshot_every=1)
+            bookings = store.aggregates(Booking, Booking.apply, version=1, snapshot_every=1)
             if is_first:
                 bookings.execute("b", lambda _: event)
             assert typed(bookings.load("b").state.events) == typed([event])

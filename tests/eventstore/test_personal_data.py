@@ -96,7 +96,9 @@ def test_a_snapshot_that_a_deletion_has_overtaken_is_removed(tmp_path, monkeypat
 
     with quorumlog.open_event_store(tmp_path) as store:
         monkeypatch.setattr(store._snapshots, "put", put_late)
-        store.aggregates(int, readable, snapshot_every=1).execute("a", lambda _: NewEvent(0, "t"))
+        store.aggregates(int, readable, version=1, snapshot_every=1).execute(
+            "a", lambda _: NewEvent(0, "t")
+        )
         assert not store._cache._snapshots
     assert list((tmp_path / "aggregates").iterdir()) == []
 

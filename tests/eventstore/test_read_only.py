@@ -24,7 +24,7 @@ def test_a_reader_uses_snapshots_and_stores_none(tmp_path, options, monkeypatch)
     with quorumlog.connect(f"file:{tmp_path}?exclusive=1") as client:
         store = client.event_store("events")
         store.append("a", *(NewEvent(1, "added") for _ in range(30)))
-        store.aggregates(int, added).load("a")
+        store.aggregates(int, added, version=1, snapshot_every=16).load("a")
         store.append("a", *(NewEvent(1, "added") for _ in range(20)))
 
     appended = []
@@ -36,7 +36,7 @@ def test_a_reader_uses_snapshots_and_stores_none(tmp_path, options, monkeypatch)
         monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
     with quorumlog.connect(f"file:{tmp_path}?{options}") as client, capture_logs() as logs:
         store = client.event_store("events")
-        totals = store.aggregates(int, added)
+        totals = store.aggregates(int, added, version=1, snapshot_every=16)
         assert (totals.load("a").state, added.calls) == (50, 20)
         assert totals.load("a", as_of=39).state == 40
         assert [each.version for each in store.read_all(reverse=True)] == [*range(49, -1, -1)]

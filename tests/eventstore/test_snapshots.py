@@ -1,9 +1,8 @@
-"""Which changes of a program drop its snapshots, and which states can be stored."""
+"""When snapshots are stored and used, and which states they can have."""
 
 import os
 import subprocess
 import sys
-import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -18,8 +17,8 @@ import msgpack
 import pytest
 
 import quorumlog
-from quorumlog.eventstore.aggregates.fingerprint import fingerprint
-from quorumlog.eventstore.aggregates.state_codec import StateCodec
+from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore.aggregates.state_codec import ProgramClasses, StateCodec
 
 KINDS = {
     "dataclass": "from dataclasses import dataclass as model; Base = object",
@@ -84,7 +83,7 @@ class Cart(Base):
 
 def run(path):
     with quorumlog.open_event_store(path, types=types, fsync="never") as store:
-        carts = store.aggregates(Cart, Cart.apply, snapshot_every=1)
+        carts = store.aggregates(Cart, Cart.apply, snapshot_every=1, version=1)
         if not store.load("a"):
             carts.execute("a", lambda _: Added())
         cart = carts.load("a").state
@@ -92,17 +91,10 @@ def run(path):
 """
 
 CHANGES = [
-    ("+= 2", "-= 2"),
-    ("= 77", "= 78"),
-    ("= 11", "= 12"),
-    ("limit: int", "limit: float"),
+    ("version=1", "version=2"),
+    ("limit: int", "maximum: int"),
     ("street: str", "road: str"),
-    ('"s"', '"S"'),
-    (": 19", ": 7"),
-    ("extra=5", "extra=6"),
-    ("taxed(data.count)", "taxed(-data.count)"),
-    ("int = 3", "int = 4"),
-    ("return data", "return {}"),
+    ('@types.event("added")', '@types.event("added", version=2)'),
 ]
 
 
@@ -114,17 +106,13 @@ def imported(monkeypatch, source):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_changes_of_code_count_and_comments_do_not(kind, monkeypatch, tmp_path):
-    def digest(source):
-        module = imported(monkeypatch, source)
-        return fingerprint([module.Cart, *module.types._definitions()]).digest
-
+@pytest.mark.parametrize("change", CHANGES, ids=lambda change: change[1])
+def test_a_changed_declaration_drops_the_snapshot(kind, change, monkeypatch, tmp_path):
     source = KINDS[kind] + PROGRAM
     _, *state = imported(monkeypatch, source).run(tmp_path)
-    assert imported(monkeypatch, source.replace(":\n", ":\n# x\n")).run(tmp_path) == (0, *state)
-    assert imported(monkeypatch, source.replace(*CHANGES[0])).run(tmp_path)[::2] == (1, 9)
-    original = digest(source)
-    assert [each for each in CHANGES if digest(source.replace(*each)) == original] == []
+    assert imported(monkeypatch, source).run(tmp_path) == (0, *state)
+    folds, *_ = imported(monkeypatch, source.replace(*change)).run(tmp_path)
+    assert folds == 1
 
 
 @pytest.mark.slow
@@ -165,7 +153,7 @@ class Slotted:
     x: int
 
 
-CODEC = StateCodec(fingerprint([Point, Rights, Names, Slotted]).classes)
+CODEC = StateCodec(ProgramClasses([Point]).all())
 
 
 def test_a_state_keeps_its_types_and_shared_objects():
@@ -191,52 +179,59 @@ def test_what_would_not_be_read_back_is_refused():
         CODEC.from_plain(["pathlib:Path"])
 
 
-DYNAMIC = """
-import importlib, sys, cart_program as rules
-MODULES = [rules]
+class Untyped:
+    """No annotation names the class of its points."""
 
-def paid():
-    return {amount}
+    folds = 0
 
-def fold(total, event):
-    {body}
-"""
+    def __init__(self):
+        self.points = []
 
-
-@pytest.mark.parametrize(
-    "body",
-    [
-        "return getattr(rules, event.type)()",
-        "return rules.__dict__[event.type]()",
-        "return [getattr(each, event.type)() for each in MODULES][0]",
-        "from cart_program import paid as rule; return rule()",
-        "return (lambda: globals()[event.type]())()",
-        "return getattr(sys.modules[__name__], event.type)()",
-        "return getattr(importlib.import_module(__name__), event.type)()",
-    ],
-)
-def test_code_that_cannot_be_followed_has_snapshots_only_with_a_version(
-    body, monkeypatch, tmp_path
-):
-    def load(amount, **options):
-        fold = imported(monkeypatch, DYNAMIC.format(amount=amount, body=body)).fold
-        with quorumlog.open_event_store(tmp_path, fsync="never") as store:
-            if not store.load("a"):
-                store.append("a", quorumlog.eventstore.NewEvent(0, "paid"))
-            return store.aggregates(int, fold, snapshot_every=1, **options).load("a").state
-
-    assert load(-1, version=1) == -1
-    assert list(tmp_path.glob("aggregates/*/*"))
-    with pytest.warns(RuntimeWarning, match="Pass `version=`") as warned:
-        assert load(1) == 1
-    assert [each.filename for each in warned] == [__file__]
-    with warnings.catch_warnings(record=True, action="error") as shown:
-        assert load(1) == 1
-    assert len(shown) == 1
-    assert load(1, version=2) == 1
+    def apply(self, event):
+        Untyped.folds += 1
+        self.points.append(Point(event.data))
 
 
-def test_named_functions_and_methods_can_be_followed(monkeypatch):
-    body = "import math; return rules.paid() + getattr(total, event.type)()"
-    module = imported(monkeypatch, DYNAMIC.format(amount=1, body=body))
-    assert fingerprint([module.fold]).blind_spot is None
+def test_a_state_may_contain_the_other_classes_of_its_module(open_store, tmp_path):
+    for folds in (1, 0):
+        Untyped.folds = 0
+        with open_store(tmp_path) as store:
+            if folds:
+                store.append("a", NewEvent(7, "drawn"))
+            drawings = store.aggregates(Untyped, Untyped.apply, version=1, snapshot_every=1)
+            assert (drawings.load("a").state.points, Untyped.folds) == ([Point(7)], folds)
+
+
+def minus(fee):
+    return lambda total, event: total + event.data - fee
+
+
+@pytest.mark.parametrize("options", [{}, {"version": 1}])
+def test_without_snapshot_every_a_changed_fold_gets_no_old_state(open_store, tmp_path, options):
+    with open_store(tmp_path) as store:
+        store.append("a", *[NewEvent(100, "paid") for _ in range(40)])
+        store.aggregates(int, minus(10), version=1, snapshot_every=1).load("a")
+    with open_store(tmp_path) as store:
+        assert store.aggregates(int, minus(1), **options).load("a").state == 40 * 99
+
+
+@pytest.mark.parametrize("options", [{}, {"version": 1}])
+def test_without_snapshot_every_nothing_is_stored(options):
+    with quorumlog.connect("memory:") as client:
+        totals = client.event_store("s").aggregates(int, minus(0), **options)
+        totals.execute("a", lambda _: [NewEvent(1, "paid") for _ in range(40)])
+        assert len(client.list_topics()) == 1
+
+
+def test_snapshot_every_needs_a_version(store):
+    with pytest.raises(quorumlog.InvalidArgument, match="snapshot_every=16, version=1"):
+        store.aggregates(int, minus(0), snapshot_every=16)
+
+
+def test_two_folds_with_one_name_cannot_share_snapshots(open_store, tmp_path):
+    store, first = open_store(tmp_path), minus(1)
+    for _ in range(2):
+        store.aggregates(int, first, version=1, snapshot_every=1)
+    with pytest.raises(quorumlog.ConfigError, match="a name of its own"):
+        store.aggregates(int, minus(2), version=1, snapshot_every=1)
+    store.aggregates(int, minus(2), version=1)

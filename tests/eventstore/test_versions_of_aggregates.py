@@ -19,7 +19,7 @@ def noted(numbers, event):
 
 
 def lists_of(store, **options):
-    return store.aggregates(list, noted, **options)
+    return store.aggregates(list, noted, **{"version": 1, "snapshot_every": 16} | options)
 
 
 def add(store, *numbers):

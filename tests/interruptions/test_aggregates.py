@@ -31,7 +31,7 @@ class Cart:
 
 
 def carts_of(store):
-    return store.aggregates(Cart, Cart.apply, snapshot_every=2)
+    return store.aggregates(Cart, Cart.apply, version=1, snapshot_every=2)
 
 
 def writers(memory, own, other):

@@ -57,7 +57,7 @@ async def _state(store, stream):
 
 async def _state_with_snapshot(store, stream):
     store._cache.drop(stream.encode())
-    aggregate = await done(store.aggregates(list, noted, snapshot_every=2).load(stream))
+    aggregate = await done(store.aggregates(list, noted, version=1, snapshot_every=2).load(stream))
     return aggregate.state, aggregate.version
 
 

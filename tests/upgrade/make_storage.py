@@ -75,7 +75,8 @@ def wait_for_objects(bucket, count):
 def write_account(store):
     """Return the mark of the state in the snapshot."""
     store.append("account-1", *[PAID] * PAYMENTS)
-    return store.aggregates(Account, Account.apply).load("account-1").state.folded_by
+    accounts = store.aggregates(Account, Account.apply, version=1, snapshot_every=16)
+    return accounts.load("account-1").state.folded_by
 
 
 def write_uploaded(client, bucket):

@@ -27,9 +27,6 @@ from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Accoun
 from upgrade.opening import client_of, running_node, values
 from upgrade.release import RELEASES, environment_of, extract_data, level_of
 
-_PYTHON_OF_THE_ARCHIVE = "cpython-311"
-"""Another version of Python drops the snapshots of aggregates, and folds the events."""
-
 
 @pytest.fixture(
     params=[
@@ -191,16 +188,29 @@ def check_kafka_group(address):
 
 
 def check_account(store, data, name):
-    account = store.aggregates(Account, Account.apply).load("account-1").state
+    """Up to release 0.8, a snapshot may be of an outdated fold, so the events are folded again."""
+    accounts = store.aggregates(Account, Account.apply, version=1, snapshot_every=16)
+    account = accounts.load("account-1").state
     assert account.payments == PAYMENTS
-    is_from_snapshot = account.folded_by == json.loads((data / "facts.json").read_text())[name]
-    assert is_from_snapshot == (sys.implementation.cache_tag == _PYTHON_OF_THE_ARCHIVE)
+    assert account.folded_by != json.loads((data / "facts.json").read_text())[name]
 
 
 @pytest.mark.long
 def test_the_snapshots_of_an_embedded_store(data):
+    (file,) = data.glob("store/aggregates/*/*")
+    released = file.read_bytes()
     with quorumlog.open_event_store(data / "store", types=TYPES) as store:
         check_account(store, data, "store")
+    assert list(data.glob("store/aggregates/*/*")) == [file]
+    assert file.read_bytes() != released
+
+
+@pytest.mark.long
+def test_a_program_without_snapshots_deletes_those_of_the_release(data):
+    assert list(data.glob("store/aggregates/*/*"))
+    with quorumlog.open_event_store(data / "store", types=TYPES) as store:
+        store.delete("account-1")
+    assert not list(data.glob("store/aggregates/*/*"))
 
 
 @pytest.mark.long

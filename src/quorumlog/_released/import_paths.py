@@ -70,8 +70,6 @@ MOVED: Final = {
     "node.backup": "backups",
     "node.log_import": "backups.log_import",
     "client.routing.older_nodes": "_released.older_nodes",
-    "eventstore.aggregates.dynamic_code": "_released.dynamic_code",
-    "eventstore.aggregates.retry_check": "_released.retry_check",
     "log.key_index.conversion": "_released.index_conversion",
     "log.key_index.sqlite_store": "_released.sqlite_store",
     "net.grpc_stubs": "_released.grpc_stubs",

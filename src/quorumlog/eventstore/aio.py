@@ -314,7 +314,7 @@ class AsyncEventStore:
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
-        max_attempts: int = 50,
+        max_attempts: int | None = None,
     ) -> AppendedEvents | None: ...
 
     @overload
@@ -326,7 +326,7 @@ class AsyncEventStore:
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
-        max_attempts: int = 50,
+        max_attempts: int | None = None,
     ) -> AppendedEvents | None: ...
 
     @overload
@@ -338,7 +338,7 @@ class AsyncEventStore:
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
-        max_attempts: int = 50,
+        max_attempts: int | None = None,
     ) -> AppendedEvents | None: ...
 
     @overload
@@ -350,7 +350,7 @@ class AsyncEventStore:
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
-        max_attempts: int = 50,
+        max_attempts: int | None = None,
     ) -> AppendedEvents | None: ...
 
     async def decide(
@@ -361,13 +361,13 @@ class AsyncEventStore:
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
-        max_attempts: int = 50,
+        max_attempts: int | None = None,
     ) -> AppendedEvents | None:
         """Append the events that ``decide(*states, *arguments)`` returns, unless one of the queries
         has changed meanwhile. Then it decides again, on the newer states.
 
         Choose it for a rule that spans several entities. For a rule within one stream,
-        ``aggregates`` is faster, because it has snapshots. Returns None if there are no events.
+        ``aggregates`` is faster, because it caches states. Returns None if there are no events.
 
         Args:
             folds: a result of ``Query.fold``, or a tuple of up to three, or a list of any number.
@@ -380,10 +380,13 @@ class AsyncEventStore:
                 return its result with ``is_duplicate``. The ids of the events are derived from it,
                 and replace their own.
             caused_by, metadata: as in :meth:`append`.
-            max_attempts: how often it decides while other writers are faster.
+            max_attempts: how often it decides while other writers are faster. With a number, you
+                vouch that every call of ``decide`` gives right events. None: up to 50 times, but
+                only if a further call on the earlier states gives the same events again.
 
         Raises:
-            QueryConflict: other writers were faster in all attempts. Nothing was appended.
+            QueryConflict: other writers were faster in all attempts, or in one whose decision is
+                not repeatable. Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """
@@ -400,26 +403,33 @@ class AsyncEventStore:
         fold: Callable[[S, Event], S | None],
         *,
         version: int | None = None,
-        snapshot_every: int | None = 16,
-        max_attempts: int = 50,
+        snapshot_every: int | None = None,
+        max_attempts: int | None = None,
     ) -> "lazy.AsyncAggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Prefer it to ``load`` and ``append`` when new events depend on the state of their stream: it
         folds the events, and decides again after a conflict.
 
-        A snapshot can hold your own classes, built-in values and collections, enums, times,
-        ``UUID`` and ``Decimal``, up to 1 MiB.
+        The store caches recent states in memory. With ``snapshot_every`` and ``version``, it also
+        stores snapshots for other processes, under the names of ``cls`` and ``fold``. A snapshot
+        can hold your own classes, built-in values and collections, enums, times, ``UUID`` and
+        ``Decimal``, up to 1 MiB.
 
         Args:
             cls: ``cls()`` is the state before the first event.
             fold: gets the state and an event. It changes the state, or returns a new one.
-            version: increase it whenever the same events give another state, to drop the snapshots.
-                Most changes of your own code drop them too. Without it, code that cannot be
-                followed, such as an import in ``fold``, gives a warning and no stored snapshots.
-            snapshot_every: store a snapshot after this number of events. None: keep snapshots only
-                in memory.
-            max_attempts: how often a command is tried while other writers are faster.
+            version: of the stored snapshots. Increase it whenever the same events give another
+                state, also through a change of a library or a setting.
+            snapshot_every: store a snapshot after this number of events. It needs ``version``.
+                None: stored snapshots are neither written nor read.
+            max_attempts: how often a command is tried while other writers are faster. With a
+                number, you vouch that every call of a decision gives right events. None: up to 50
+                times, but only if a further call on the earlier state gives the same events again.
+
+        Raises:
+            InvalidArgument: ``snapshot_every`` comes without ``version``.
+            ConfigError: this store has snapshots of another fold with the same name and version.
         """
         from quorumlog.eventstore.aggregates.api import AsyncAggregates
         from quorumlog.eventstore.aggregates.engine import Engine

@@ -8,7 +8,7 @@ store take turns on the item of their query that the conflicting event has match
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial, reduce
 from operator import or_
 from typing import Any, Final, Protocol
@@ -19,10 +19,13 @@ from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import ConfigError, InvalidArgument, QueryConflict, RecordIdReused
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
 from quorumlog.eventstore.commands import (
+    Decided,
+    Retries,
     check_command,
     conflict_pause_s,
     derived_id,
     folded,
+    now_ms,
     with_ids,
 )
 from quorumlog.eventstore.event_types import EventTypes
@@ -76,7 +79,8 @@ class Decision:
     id: str | UUID | None
     caused_by: Event | None
     metadata: Mapping[str, str] | None
-    max_attempts: int
+    max_attempts: int | None
+    _retries: Retries = field(init=False)
 
     def __post_init__(self) -> None:
         given = self.folds
@@ -86,7 +90,7 @@ class Decision:
         if not all(isinstance(each, Fold) for each in self.folds):
             raise checks.wrong_type("folds", "a result of Query.fold, or a tuple of them", given)
         check_command(self.decide, self.id)
-        self.max_attempts = checks.number("max_attempts", self.max_attempts)
+        self._retries = Retries(self.max_attempts, "decide")
         for argument in self.arguments:
             if isinstance(argument, Iterator):
                 raise InvalidArgument(
@@ -102,7 +106,7 @@ class Decision:
             try:
                 return await self._attempt(query)
             except _Lost as lost:
-                if self.max_attempts == 1:
+                if self._retries.max_attempts == 1:
                     raise lost.conflict from None
                 busy, conflicts = await self._item_of(lost.conflict, items), 1
         retry = partial(self._retry, query, conflicts)
@@ -115,7 +119,7 @@ class Decision:
                 return await self._attempt(query)
             except _Lost as lost:
                 conflicts += 1
-                if conflicts >= self.max_attempts:
+                if conflicts >= self._retries.max_attempts:
                     raise lost.conflict from None
             await self.store._calls.sleep(conflict_pause_s(conflicts))
 
@@ -132,18 +136,18 @@ class Decision:
         store, calls = self.store, self.store._calls
         loaded: LoadedQuery[Any] = await calls.result(store._load_query(query))
         try:
-            records = self._records(loaded)
+            decided = self._call(loaded.events)
         except Exception as error:
             reraise_interruption(error)
             # It may fail, or do nothing, only because the states have its events already.
             if repeated := await self._repeated():
                 return repeated
             raise
-        if not records:
+        if not decided.records:
             return await self._repeated()
         condition = condition_of(store._types, loaded, None, store._origin)
         try:
-            receipt: Receipt = await calls.result(store._append(records, {}, condition))
+            receipt: Receipt = await calls.result(store._append(decided.records, {}, condition))
         except RecordIdReused:
             # An earlier call with this command id may have decided on other events.
             if repeated := await self._repeated():
@@ -151,17 +155,26 @@ class Decision:
             raise
         except QueryConflict as conflict:
             # Only this error proves that nothing was appended, or will be.
+            if self._retries.max_attempts > 1:
+                repeat = partial(self._call, loaded.events, is_repeated=True)
+                self._retries.confirm(conflict, decided, repeat, self.arguments)
             raise _Lost(conflict) from None
         appended = AppendedEvents(*receipt.appended)
         # The earlier call may have appended further events.
         return (appended.is_duplicate and await self._repeated()) or appended
 
-    def _records(self, loaded: LoadedQuery[Any]) -> list[RecordData]:
-        states = [self._state(each, loaded.events) for each in self.folds]
+    def _call(self, loaded: Sequence[Event], *, is_repeated: bool = False) -> Decided:
+        """Fold the ``loaded`` events, call ``decide``, and encode its events."""
+        if is_repeated:
+            loaded = [event._unread() for event in loaded]  # the first call may have changed data
+        states = [self._state(each, loaded) for each in self.folds]
+        began_ms = now_ms()
         decided = self.decide(*states, *self.arguments)
         events = [each if _is_pair(each) else (None, each) for each in self._events_in(decided)]
         records = new_records(self.store._types, events, self.caused_by, self.metadata)
-        return records if self.id is None else with_ids(records, self._event_id)
+        if self.id is not None:
+            records = with_ids(records, self._event_id)
+        return Decided(records, began_ms, now_ms())
 
     def _state(self, fold: Fold[Any], events: Sequence[Event]) -> object:
         if len(self.folds) > 1:

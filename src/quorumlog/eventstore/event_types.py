@@ -255,18 +255,6 @@ class EventTypes(KeepsFormerNames):
 
         return register
 
-    def _definitions(self) -> Iterator[object]:
-        """Yield all that decides how events are decoded, for the fingerprint of snapshots.
-
-        It is sorted, so the order of registration does not matter.
-        """
-        for name, known in sorted(self._by_name.items()):
-            yield from (name, known.version, known.cls)
-        for step, upgrade in sorted(self._upgrades.items()):
-            yield from (step, upgrade)
-        for name, codec in sorted(self._codecs.items()):
-            yield name, codec.decode
-
     def _names_of(self, types: object) -> frozenset[bytes]:
         """The encoded names of ``types``: names or registered classes.
 

@@ -45,7 +45,8 @@ def client_of_store(secured, store, on_snapshots):
 
 def accounts_of(client, store):
     """Each call has no snapshots in memory."""
-    return client.event_store(store, types=types).aggregates(Account, Account.apply)
+    opened = client.event_store(store, types=types)
+    return opened.aggregates(Account, Account.apply, version=1, snapshot_every=16)
 
 
 def loaded(client, store):

@@ -5,10 +5,9 @@ decides on that state which events to append. A *snapshot* is a state that is ke
 command need not fold all events again. In reading order:
 
 - ``api.py`` has the public classes, and ``engine.py`` runs their commands.
-- ``inputs.py`` gives a retry the same arguments.
 - ``states.py`` finds the present state of a stream.
 - ``snapshots.py`` defines a snapshot. ``cache.py`` keeps snapshots in memory, and ``files.py`` on
   disk.
-- ``state_codec.py`` encodes a state, and ``fingerprint.py`` notices that the code has changed.
+- ``state_codec.py`` encodes a state, and finds the classes that it may contain.
 - ``calls.py`` lets threads and asyncio share this code.
 """

@@ -64,18 +64,14 @@ class Aggregates(Generic[S]):
     ) -> Aggregate[S]:
         """Append the events that ``decide(state, *arguments)`` returns, and return the new state.
 
-        If another writer was faster, ``decide`` is called again with the newer state. If it raises
-        an exception, or the fold does for a new event, nothing is appended.
-
-        An iterator is replayed if it is an argument, or directly in a list, tuple or dict argument.
-        ``decide`` gets a proxy, which ``type()`` and ``is`` tell from the iterator. A captured
-        iterator, a pipe or an emptied list cannot be replayed. A captured generator of ids, or a
-        cursor argument for lookups, continues with a warning.
+        If another writer was faster, ``decide`` has to give the same events again on the earlier
+        state, unless ``aggregates`` got ``max_attempts``. It is then called with the newer state.
+        If it raises an exception, or the fold does for a new event, nothing is appended.
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
                 the state, and must not consume or change anything else.
-            arguments: for a retry, iterators among them are buffered, and files are rewound.
+            arguments: each call gets the same objects. Pass times, ids and random values here.
             expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
                 Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
@@ -85,8 +81,7 @@ class Aggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or in one that has consumed an input which cannot be rewound.
-                Nothing was appended.
+                all attempts, or in one whose decision is not repeatable. Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """
@@ -135,18 +130,14 @@ class AsyncAggregates(Generic[S]):
     ) -> Aggregate[S]:
         """Append the events that ``decide(state, *arguments)`` returns, and return the new state.
 
-        If another writer was faster, ``decide`` is called again with the newer state. If it raises
-        an exception, or the fold does for a new event, nothing is appended.
-
-        An iterator is replayed if it is an argument, or directly in a list, tuple or dict argument.
-        ``decide`` gets a proxy, which ``type()`` and ``is`` tell from the iterator. A captured
-        iterator, a pipe or an emptied list cannot be replayed. A captured generator of ids, or a
-        cursor argument for lookups, continues with a warning.
+        If another writer was faster, ``decide`` has to give the same events again on the earlier
+        state, unless ``aggregates`` got ``max_attempts``. It is then called with the newer state.
+        If it raises an exception, or the fold does for a new event, nothing is appended.
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
                 the state, and must not consume or change anything else.
-            arguments: for a retry, iterators among them are buffered, and files are rewound.
+            arguments: each call gets the same objects. Pass times, ids and random values here.
             expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
                 Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
@@ -156,8 +147,7 @@ class AsyncAggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or in one that has consumed an input which cannot be rewound.
-                Nothing was appended.
+                all attempts, or in one whose decision is not repeatable. Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """

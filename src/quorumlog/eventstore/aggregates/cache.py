@@ -62,8 +62,15 @@ class SnapshotCache:
         self._snapshots: OrderedDict[CacheKey, Snapshot] = OrderedDict()
         self._keys_by_stream: dict[bytes, set[CacheKey]] = {}
         self._size_bytes = 0
+        self._owners: dict[tuple[str, int], tuple[type, object]] = {}
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._paused_until_s = 0.0
+
+    def claim(self, name: str, version: int, cls: type, fold: object) -> bool:
+        """Reserve the stored snapshots with this name and version for a class and its fold. Returns
+        False if they belong to others: two lambdas, or two closures of one function, share a name.
+        """
+        return self._owners.setdefault((name, version), (cls, fold)) == (cls, fold)
 
     def get(self, key: CacheKey) -> "Snapshot | None":
         with _lock:

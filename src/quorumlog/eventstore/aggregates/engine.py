@@ -6,7 +6,7 @@ events that it returns:
 1. Read the present state (``states.py``).
 2. Decide, and try the fold on the new events.
 3. Append them on the condition that the stream still has the version of step 1. After a conflict,
-   wait a moment, and begin again with the same inputs (``inputs.py``, ``retry_check.py``).
+   confirm that the decision is repeatable (``commands.py``), wait a moment, and begin again.
 
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
@@ -21,14 +21,14 @@ The store for threads uses these coroutines too. Each call that can wait goes th
 ``self._calls``, which blocks in a thread, so that no event loop is needed (``calls.py``).
 """
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, Generic
 from uuid import UUID
 
-from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime import callables
 from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import (
     FailedVersion,
@@ -37,11 +37,17 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedVersion,
 )
-from quorumlog.eventstore.aggregates.inputs import Inputs
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
-from quorumlog.eventstore.commands import check_command, conflict_pause_s, derived_id, with_ids
-from quorumlog.eventstore.event_ids import is_made_between
+from quorumlog.eventstore.commands import (
+    Decided,
+    Retries,
+    check_command,
+    conflict_pause_s,
+    derived_id,
+    now_ms,
+    with_ids,
+)
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected
 from quorumlog.eventstore.translation import (
@@ -115,11 +121,9 @@ class Command:
         failed = FailedVersion(self.stream, shown_expectation(expected), actual)
         return WrongExpectedVersion([failed])
 
-    def events(
-        self, state: object, arguments: tuple[object, ...], types: EventTypes
-    ) -> list[tuple[str, object]]:
+    def events(self, state: object, types: EventTypes) -> list[tuple[str, object]]:
         """Decide, and return each new event with its stream."""
-        decided = self.decide(state, *arguments)
+        decided = self.decide(state, *self.arguments)
         if types._is_event(decided):
             return [(self.stream, decided)]
         if isinstance(decided, (list, tuple, Iterator)):
@@ -140,18 +144,15 @@ class _Decision:
 
     Attributes:
         base: the snapshot with that state. None: the stream was empty.
-        records: the new events. Empty if there are none, or if there is an ``error``.
+        decided: the new events. None if there are none, or if there is an ``error``.
         state: the state after them, as far as it is known before they have positions.
         error: what the decision, the encoding of its events or the fold has raised.
-        has_chosen_ids: an event has an id that was not made during the decision. The program
-            has chosen it, so the log may have it from an earlier call.
     """
 
     base: Snapshot | None
-    records: list[RecordData]
+    decided: Decided | None = None
     state: Any = None
     error: Exception | None = None
-    has_chosen_ids: bool = False
 
 
 class Engine(Generic[S]):
@@ -167,13 +168,12 @@ class Engine(Generic[S]):
         fold: Callable[[S, Event], S | None],
         version: int | None,
         snapshot_every: int | None,
-        max_attempts: int,
+        max_attempts: int | None,
     ) -> None:
         self._store = store
         self._calls = store._calls
-        self._state_class = cls
         self._states = States(store, cls, fold, version, snapshot_every)
-        self._max_attempts = checks.number("max_attempts", max_attempts)
+        self._retries = Retries(max_attempts, "aggregates")
 
     async def load(self, stream: str, as_of: int | datetime | None) -> Aggregate[S]:
         key = stream_key(stream)
@@ -183,16 +183,15 @@ class Engine(Generic[S]):
 
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
         """Read, decide and append, until there is no conflict or no attempt is left."""
-        inputs = Inputs(command.arguments)
         base = await self._states.current(key)
         is_truncated = base is not None and base.first > 0
         if is_truncated and (repeated := await self._partly_truncated(key, command)):
             return repeated
-        decision = self._decide(command, inputs, base)
+        decision = self._decide(command, base)
         conflicts = 0
-        while decision.records:
+        while (decided := decision.decided) is not None:
             try:
-                receipt = await self._append(key, decision.records, _version_of(decision.base))
+                receipt = await self._append(key, decided.records, _version_of(decision.base))
             except RecordIdReused:
                 # An earlier call with this command id may have decided on other events.
                 if repeated := await self._repeated(key, command):
@@ -201,13 +200,15 @@ class Engine(Generic[S]):
             except WrongExpectedVersion as conflict:
                 # Only this error proves that nothing was appended, or will be.
                 conflicts += 1
-                if conflicts >= self._max_attempts or command.expected not in (None, PRESENT):
+                may_retry = command.expected in (None, PRESENT)
+                if conflicts >= self._retries.max_attempts or not may_retry:
                     raise
-                last_conflict = conflict
+                repeat = partial(self._call, command, decision.base)
+                self._retries.confirm(conflict, decided, repeat, command.arguments)
             else:
-                return await self._result(key, command, decision, receipt)
+                return await self._result(key, command, decision, decided, receipt)
             await self._calls.sleep(conflict_pause_s(conflicts))
-            decision = await self._decide_again(key, command, inputs, decision, last_conflict)
+            decision = self._decide(command, await self._states.current(key))
         # The command may fail, or do nothing, only because the state has its events already.
         if repeated := await self._repeated(key, command):
             return repeated
@@ -215,87 +216,45 @@ class Engine(Generic[S]):
             raise decision.error
         return self._aggregate(decision.base)
 
-    async def _decide_again(
-        self,
-        key: bytes,
-        command: Command,
-        inputs: Inputs,
-        earlier: _Decision,
-        conflict: WrongExpectedVersion,
-    ) -> _Decision:
-        """Decide on the present state. The decision has ``conflict`` as its error if ``earlier``
-        has consumed an input."""
-        from quorumlog._released.retry_check import RetryCheck
+    def _call(self, command: Command, base: Snapshot | None) -> Decided:
+        """Call ``decide`` on a copy of ``base``, and encode its events."""
+        types, began_ms = self._store._types, now_ms()
+        events = command.events(self._states.copy_of(base), types)
+        records = new_records(types, events, command.caused_by, command.metadata)
+        if command.id is not None:
+            records = with_ids(records, command.event_id)
+        return Decided(records, began_ms, now_ms())
 
-        def probe() -> list[object] | Exception:
-            return self._outcome(self._decide(command, inputs, earlier.base))
-
-        check = RetryCheck(
-            command.decide, self._state_class, inputs, conflict, self._outcome(earlier), probe
-        )
-        try:
-            check.before_retry()
-            base = await self._states.current(key)
-            decision = self._decide(command, inputs, base)
-            if check.after_retry(self._outcome(decision)):
-                # A program may keep a result of the last call, so that must be the stored one.
-                decision = self._decide(command, inputs, base)
-        except WrongExpectedVersion:
-            return _Decision(earlier.base, [], error=conflict)
-        inputs.warn_of_unbuffered()
-        return decision
-
-    def _outcome(self, decision: _Decision) -> list[object] | Exception:
-        """The error of ``decision``, or what it would store, without the random ids of events."""
-        if decision.error is not None:
-            return decision.error
-        trials = stored_records(decision.records, NO_POSITION, 0, 0)
-        return [
-            (event.data, {**trial.headers, RECORD_ID: None}, trial.event_time_ms)
-            for event, trial in zip(events_of(self._store._types, trials), trials, strict=True)
-        ]
-
-    def _decide(self, command: Command, inputs: Inputs, base: Snapshot | None) -> _Decision:
-        """Call ``decide`` on a copy of ``base``. An error is returned as a part of the decision,
-        because it does not count for a repeated command.
+    def _decide(self, command: Command, base: Snapshot | None) -> _Decision:
+        """Decide on ``base``. An error is returned as a part of the decision, because it does not
+        count for a repeated command.
 
         The new events are folded before they are appended, because a stored event that the fold
         refuses would block its stream for ever.
         """
         if conflict := command.conflict_with(base):
-            return _Decision(base, [], error=conflict)
-        types, states = self._store._types, self._states
-        began_ms = time.time_ns() // 1_000_000
+            return _Decision(base, error=conflict)
+        states = self._states
         try:
-            with inputs as arguments:
-                events = command.events(states.copy_of(base), arguments, types)
-            records = new_records(types, events, command.caused_by, command.metadata)
-            if not records:
-                return _Decision(base, records)
-            if command.id is not None:
-                records = with_ids(records, command.event_id)
-            now_ms = time.time_ns() // 1_000_000
+            decided = self._call(command, base)
+            if not decided.records:
+                return _Decision(base)
             version = 0 if base is None else base.last.version + 1
-            trials = stored_records(records, NO_POSITION, version, now_ms)
-            state = states.folded(states.copy_of(base), events_of(types, trials))
+            trials = stored_records(decided.records, NO_POSITION, version, decided.ended_ms)
+            state = states.folded(states.copy_of(base), events_of(self._store._types, trials))
         except Exception as error:
             reraise_interruption(error)
-            return _Decision(base, [], error=error)
-        decision = _Decision(base, records, state)
-        for trial in trials:
-            if not is_made_between(trial.headers[RECORD_ID], began_ms, now_ms):
-                decision.has_chosen_ids = True
-        return decision
+            return _Decision(base, error=error)
+        return _Decision(base, decided, state)
 
     async def _result(
-        self, key: bytes, command: Command, decision: _Decision, receipt: Receipt
+        self, key: bytes, command: Command, decision: _Decision, decided: Decided, receipt: Receipt
     ) -> Aggregate[S]:
         """The result of a command whose events the log has accepted."""
         appended = AppendedEvents(*receipt.appended)
         # With fresh random ids, a duplicate can only be from an attempt of this call whose response
         # was lost.
-        may_be_repeated = command.id is not None or decision.has_chosen_ids
-        if appended.is_duplicate and may_be_repeated:
+        if appended.is_duplicate and (command.id is not None or any(decided.chosen_ids())):
             return await self._result_of_duplicate(key, command, appended)
         try:
             if appended.is_duplicate:

@@ -12,7 +12,8 @@ A stored snapshot is the CRC-32 of the rest in 4 bytes, and a list in MessagePac
 
 ===========  =======================================================================================
 format       1
-fingerprint  see :mod:`quorumlog.eventstore.aggregates.fingerprint`
+declared     SHA-256 of what the program has declared: the aggregate's version, the names and
+             versions of the event types, and the names of the state's fields
 first        the version of the first record
 last         version, position, time and id of the last record
 keys         for each key of the events: subject, id, and whether it existed
@@ -22,14 +23,16 @@ state        MessagePack of :mod:`quorumlog.eventstore.aggregates.state_codec`. 
 """
 
 import pickle
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from copy import deepcopy
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore import encryption
+from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import VersionedRecord
@@ -120,14 +123,19 @@ class SnapshotCodec:
     Its methods block, because they read the keys of subjects.
     """
 
-    def __init__(self, code: Sequence[object], subjects: Subjects) -> None:
-        """``code`` has everything besides the events that a state depends on, such as the classes
-        of events. Its hash is the *fingerprint*: a stored snapshot with another one is not used."""
-        from quorumlog.eventstore.aggregates.fingerprint import fingerprint
-        from quorumlog.eventstore.aggregates.state_codec import StateCodec
+    def __init__(
+        self, cls: type, fold: object, version: int, types: EventTypes, subjects: Subjects
+    ) -> None:
+        from quorumlog.eventstore.aggregates.state_codec import ProgramClasses, StateCodec
 
-        self._digest, classes, self.blind_spot = fingerprint(code)
-        self._states = StateCodec(classes)
+        known = sorted(types._by_name.items())
+        event_classes = [each.cls for _, each in known]
+        program = ProgramClasses([cls, fold, *event_classes])
+        # Releases before 0.9 have a hash of the code in this place. So they never use these
+        # snapshots, and theirs are never used here: they may be of an outdated fold.
+        declared = version, [(name, each.version) for name, each in known], program.fields_of(cls)
+        self._digest = sha256(repr(declared).encode()).digest()
+        self._states = StateCodec(program.all())
         self._subjects = subjects
 
     def encode(self, snapshot: Snapshot) -> bytes | None:
@@ -144,7 +152,7 @@ class SnapshotCodec:
         return crc32(body).to_bytes(_CRC_BYTES) + body
 
     def decode(self, data: bytes) -> Snapshot | None:
-        """Return the snapshot, or None if it is damaged, or is of other code or other keys."""
+        """Return the snapshot, or None if it is damaged, or has another version or other keys."""
         import msgpack
 
         body = data[_CRC_BYTES:]

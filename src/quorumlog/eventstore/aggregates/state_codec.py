@@ -12,23 +12,27 @@ object that occurs again is a list with only its number::
     items = [7]
     Cart(new=items, all=items)  ->  ["shop:Cart", "new", ["list", 7], "all", [0]]
 
-Unlike pickle, reading imports nothing and creates only known classes. So the permission to write
-snapshots is not a permission to run code.
+Unlike pickle, reading imports nothing and creates only known classes (``ProgramClasses``). So the
+permission to write snapshots is not a permission to run code.
 """
 
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Enum
+from functools import partial
+from inspect import get_annotations
 from itertools import chain
-from types import NoneType
-from typing import Any, Final, NamedTuple
+from types import ModuleType, NoneType
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from quorumlog.errors import ConfigError
-from quorumlog.eventstore.aggregates.fingerprint import name_of
+from quorumlog.eventstore.commands import name_of
 
 _PLAIN: Final = (NoneType, bool, float, str, bytes)
 
@@ -169,8 +173,83 @@ class StateCodec:
         return instance
 
 
+class ProgramClasses:
+    """Finds the classes that a state may contain: those of the program, not of libraries."""
+
+    def __init__(self, roots: Iterable[object]) -> None:
+        """``roots`` are the state's class, the fold and the classes of events. Their packages
+        belong to the program, also if they are installed."""
+        self._roots = [root.func if isinstance(root, partial) else root for root in roots]
+        self._modules = [name_of(root).partition(":")[0] for root in self._roots]
+        self._packages = {module.partition(".")[0] for module in self._modules}
+
+    def all(self) -> dict[str, type]:
+        """The classes by name: the roots, the globals of their modules and of the modules that
+        these import, and all that the fields of such classes name."""
+        values = [*chain.from_iterable(map(self._globals_of, dict.fromkeys(self._modules)))]
+        # Not `isinstance`, which evaluates proxies such as the settings of Django.
+        for module in [each for each in values if type(each) is ModuleType]:
+            values += self._globals_of(module.__name__)
+        return self._reached([*self._roots, *(each for each in values if _is_class(each))])
+
+    def fields_of(self, cls: type) -> list[tuple[str, list[str]]]:
+        """The names of the fields of ``cls``, and of the classes that these name."""
+        return sorted((name, [*_field_types(each)]) for name, each in self._reached([cls]).items())
+
+    def _reached(self, waiting: list[Any]) -> dict[str, type]:
+        classes: dict[str, type] = {}
+        seen: dict[int, object] = {}  # keeps the values, so that their ids are not used again
+        for value in waiting:
+            if id(value) in seen:
+                continue
+            seen[id(value)] = value
+            if not _is_class(value):
+                # A generic, a union, a `NewType`, or the alias of a `type` statement.
+                aliased = (getattr(value, name, None) for name in ("__supertype__", "__value__"))
+                waiting += [get_origin(value), *get_args(value), *aliased]
+            elif self._is_own(value.__module__):
+                classes.setdefault(name_of(value), value)
+                waiting += [*value.__bases__, *_field_types(value).values()]
+                waiting += filter(_is_class, vars(value).values())
+        return classes
+
+    def _globals_of(self, module: str) -> list[Any]:
+        is_searched = module in sys.modules and self._is_own(module)
+        return [*vars(sys.modules[module]).values()] if is_searched else []
+
+    def _is_own(self, module: str) -> bool:
+        """Whether ``module`` is in a package of the roots, or is a file that is not installed."""
+        package = module.partition(".")[0]
+        if package == "quorumlog" or package in sys.stdlib_module_names:
+            return False
+        file = getattr(sys.modules.get(module), "__file__", None)
+        return package in self._packages or (file is not None and "-packages" not in file)
+
+
+def _is_class(value: object) -> bool:
+    return issubclass(type(value), type)
+
+
+def _field_types(cls: type) -> dict[str, object]:
+    """Return the annotations of ``cls``, with those in quotes resolved if possible.
+
+    Each is resolved on its own, because some name what only type checkers import.
+    """
+    hints: dict[str, object] = {}
+    with suppress(NameError):
+        hints.update(get_annotations(cls))
+    scope = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    for name, hint in hints.items():
+        if type(hint) is type:
+            continue  # it has nothing to resolve
+        with suppress(NameError, AttributeError, TypeError, SyntaxError):
+            holder = type("Field", (), {"__annotations__": {name: hint}})
+            hints[name] = get_type_hints(holder, scope, {})[name]
+    return hints
+
+
 def _unsupported(cls: type) -> ConfigError:
     return ConfigError(
-        f"a snapshot cannot contain a {name_of(cls)}: use another type in the state, or pass "
-        "snapshot_every=None"
+        f"a snapshot cannot contain a {name_of(cls)}: use another type in the state, or omit "
+        "snapshot_every. If it is your own class, name it in the annotation of a field"
     )

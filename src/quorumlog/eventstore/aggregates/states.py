@@ -4,10 +4,10 @@ The *state* is what the program's *fold* function makes of all events of the str
 the state after some record. ``States.current`` takes the first of these ways that works:
 
 1. Continue the snapshot in memory with the later events.
-2. Continue the stored snapshot, which is in a file or a topic.
+2. Continue the stored snapshot, which is in a file or a topic, if the program has asked for these.
 3. Fold all events.
 
-The result is kept in memory, and is stored after every ``snapshot_every`` records.
+The result is kept in memory, and is stored after every ``snapshot_every`` records, if that is set.
 ``States.past`` always folds the events, and keeps nothing.
 
 A snapshot is valid only if the stream still begins with its first record, still has its last
@@ -33,7 +33,6 @@ from inspect import signature
 from itertools import starmap
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from quorumlog._base.program_warnings import warn_of_argument, warn_of_loss
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError, InvalidArgument, NotFound
@@ -46,7 +45,7 @@ from quorumlog.eventstore.aggregates.snapshots import (
     SnapshotCodec,
     secrets_of,
 )
-from quorumlog.eventstore.commands import folded
+from quorumlog.eventstore.commands import folded, name_of
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncSnapshotStore, SnapshotStore
@@ -115,8 +114,6 @@ class States(Generic[S]):
         version: int | None,
         snapshot_every: int | None,
     ) -> None:
-        from quorumlog.eventstore.aggregates.fingerprint import name_of
-
         _check_class(cls)
         callables.check_plain(_FOLD, fold)
         self._store = store
@@ -125,8 +122,8 @@ class States(Generic[S]):
         self._cache = store._cache
         self._cls = cls
         self._fold = fold
-        self._has_version = version is not None
-        self._kind = cls, fold, checks.number("version", 1 if version is None else version)
+        self._version = checks.number("version", 1 if version is None else version)
+        self._kind = cls, fold, self._version
         """Aggregates with an equal value share their snapshots in memory."""
         self._stored = None if snapshot_every is None else store._snapshots
         self._snapshot_every = checks.number(
@@ -135,6 +132,19 @@ class States(Generic[S]):
         self._name = sha256(f"{name_of(cls)} {name_of(fold)}".encode()).hexdigest()[:16]
         """The name of the stored snapshots. It stays when the code changes, so that a new snapshot
         replaces the outdated one."""
+        if snapshot_every is not None and version is None:
+            raise InvalidArgument(
+                "snapshot_every needs a version, because a stored snapshot outlives the code that "
+                f"made it: write `snapshot_every={self._snapshot_every}, version=1`, and increase "
+                "the version whenever the same events would give another state. Or omit "
+                "snapshot_every, so that states are cached only in memory"
+            )
+        if self._stored is not None and not self._cache.claim(self._name, self._version, cls, fold):
+            raise ConfigError(
+                f"this store already has another fold named {name_of(fold)} for {name_of(cls)} "
+                f"with version {self._version}, and the two would read each other's snapshots: "
+                "define each fold once, with `def` and a name of its own, or omit snapshot_every"
+            )
 
     async def current(self, key: bytes) -> Snapshot | None:
         """The state after all events of a stream."""
@@ -327,37 +337,18 @@ class States(Generic[S]):
 
     @cached_property
     def _codec(self) -> SnapshotCodec:
-        """The codec of stored snapshots. It is made late, because it hashes the program's code."""
-        code = *self._kind, *self._store._types._definitions()
-        return SnapshotCodec(code, self._store._subjects)
-
-    def _trusted_codec(self) -> SnapshotCodec | None:
-        """Return None, and turn stored snapshots off, if a change of code could go unnoticed."""
-        codec = self._codec
-        if codec.blind_spot is None or self._has_version:
-            return codec
-        self._stored = None
-        message = (
-            f"the aggregates of {self._cls.__name__} replay their streams without stored "
-            f"snapshots, because a change of their code could go unnoticed: {codec.blind_spot}. "
-            "Pass `version=` to `aggregates`, and increase it whenever the fold changes"
-        )
-        try:
-            warn_of_argument(message)
-        except RuntimeWarning:  # warnings are errors, but the state is right
-            warn_of_loss(message, may_raise=False)
-        return None
+        """The codec of stored snapshots. It is made late, when the program has defined all classes
+        and registered all types."""
+        store = self._store
+        return SnapshotCodec(self._cls, self._fold, self._version, store._types, store._subjects)
 
     async def _read_stored(self, key: bytes) -> Snapshot | None:
         # Stored snapshots only save time. So `tolerating` does not let their errors fail a load,
         # and after a timeout they are *paused* for a while.
         if self._stored is not None and not self._cache.is_paused:
             with self._cache.tolerating("snapshot_not_read"):
-                codec = self._trusted_codec()
-                if codec is None:
-                    return None
                 if data := await self._calls.result(self._stored.get(key, self._name)):
-                    return await self._calls.blocking(codec.decode, data)
+                    return await self._calls.blocking(self._codec.decode, data)
         return None
 
     async def _keep(self, key: bytes, snapshot: Snapshot | None) -> Snapshot | None:
@@ -376,8 +367,7 @@ class States(Generic[S]):
         snapshot = snapshot._replace(unsaved=0)
         cache.put((key, self._kind), snapshot)
         with cache.tolerating("snapshot_not_stored"):
-            codec = self._trusted_codec()
-            data = None if codec is None else await self._calls.blocking(codec.encode, snapshot)
+            data = await self._calls.blocking(self._codec.encode, snapshot)
             if data:
                 await self._calls.result(stored.put(key, self._name, data))
                 # A deletion since the read has not found this copy of its events.

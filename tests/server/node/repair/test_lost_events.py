@@ -179,7 +179,7 @@ def test_a_stored_snapshot_of_a_lost_version_is_not_used(tmp_path):
             store = client.event_store("shop")
             store.append("a", NewEvent(amount, "paid"))
             totals = store.aggregates(
-                int, lambda total, event: total + event.data, snapshot_every=1
+                int, lambda total, event: total + event.data, version=1, snapshot_every=1
             )
             total = totals.load("a").state
             assert len(client.list_topics()) == 2
