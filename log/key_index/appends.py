@@ -12,29 +12,38 @@ an embedded log, or the leader of a partition, does this for each append:
 Nothing here has a thread, a task or a lock.
 """
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, starmap
+from operator import attrgetter
 from typing import Final
 
+from quorumlog._base.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.errors import (
     ConditionFailed,
     FailedCondition,
     IndexOutOfRange,
+    InvalidArgument,
     OffsetOutOfRange,
     RecordIdReused,
     StorageError,
 )
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.indexed import DELETION_TYPE, TYPE, KeyedRecord, label_of
 from quorumlog.log.format.loops import key_index
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.reading import NO_VERSION, decode_versioned
+from quorumlog.log.key_index.reading import (
+    NO_VERSION,
+    decode_versioned,
+    decoded,
+    is_of_a_store,
+    read_entries,
+)
 from quorumlog.log.key_index.recent import Newest, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Entry
-from quorumlog.log.key_index.stream_guard import check_no_streams, plainly_deleted
 from quorumlog.log.key_index.versions import with_versions
 from quorumlog.types import (
     ABSENT,
@@ -52,6 +61,20 @@ from quorumlog.types import (
 MAX_JOINED_BYTES: Final = 256 * 1024
 """The callers do not join appends that are larger together, because a read of one record checks its
 whole batch."""
+
+_Uploaded = Mapping[int, VersionedRecord | None]
+"""Records from object storage, by their offsets. None: it is removed."""
+
+_DELETION_LABEL: Final = label_of(TYPE, DELETION_TYPE)
+_IS_TOMBSTONE: Final = attrgetter("is_tombstone")
+
+
+class UploadsNeeded(Exception):
+    """The check needs the records at ``offsets``, which only object storage has."""
+
+    def __init__(self, offsets: Sequence[int]) -> None:
+        super().__init__(offsets)
+        self.offsets = offsets
 
 
 class KnownRecordId(Exception):
@@ -133,7 +156,7 @@ class KeyedAppends:
             ConditionFailed: nothing may be appended.
             IndexBehind
             InvalidArgument: the batch is too large with the versions, or has a tombstone for the
-                stream of an event store (``stream_guard.py``).
+                stream of an event store.
             InvalidBatch: the body is not a ``RecordBatch``.
         """
         if draft.kind is not Kind.RECORDS:
@@ -164,9 +187,9 @@ class KeyedAppends:
             stamp = self._index.removal_stamp
             self._check_record_ids(append, stamp)
             self._check(append, stamp)
-        deleted = plainly_deleted(append.records) if self.may_have_streams else []
+        deleted = _plainly_deleted(append.records) if self.may_have_streams else []
         if deleted:
-            check_no_streams(self.recent, deleted, append.newest, append.uploaded)
+            _check_no_streams(self.recent, deleted, append.newest, append.uploaded)
         return self.recent.next_versions(append.records, append.newest)
 
     def _check_record_ids(self, append: ParsedAppend, stamp: Hashable) -> None:
@@ -249,7 +272,66 @@ class KeyedAppends:
 
 def has_plain_tombstones(draft: Draft) -> bool:
     """Whether ``draft`` has a tombstone that is not a deletion by an event store."""
-    return draft.kind is Kind.RECORDS and bool(plainly_deleted(ParsedAppend(draft, None).records))
+    return draft.kind is Kind.RECORDS and bool(_plainly_deleted(ParsedAppend(draft, None).records))
+
+
+def _plainly_deleted(records: Sequence[KeyedRecord]) -> list[bytes]:
+    """The keys of the tombstones that are not deletions by an event store."""
+    return [
+        record.key
+        for record in filter(_IS_TOMBSTONE, records)
+        if not (record.record_id and _DELETION_LABEL in record.labels)
+    ]
+
+
+def _check_no_streams(
+    recent: RecentKeys, keys: Sequence[bytes], newest: Newest, uploaded: _Uploaded
+) -> None:
+    """Raise InvalidArgument if one of ``keys`` is a stream. For a query of ``RecentKeys.ask``.
+
+    A tombstone hides all earlier records of its key, as a plain keyed log wants. But the store's
+    own deletion also tells subscribers and removes snapshots, and a producer that was given the
+    wrong topic means no deletion at all. No setting says that a log is an event store, so the
+    oldest and the newest record of the key decide.
+
+    Raises:
+        WouldBlock: in an event loop.
+        UploadsNeeded: repeat the check with these records in ``uploaded``.
+    """
+    entries: dict[int, Entry] = {}
+    for key in keys:
+        last = recent.newest(key, newest)
+        if last is None or last.is_tombstone:
+            continue  # there is nothing to delete
+        if not may_block():
+            raise WouldBlock
+        entries |= {entry.offset: entry for entry in (recent.oldest(key) or last, last)}
+    for record in _records_of(recent, [entries[offset] for offset in sorted(entries)], uploaded):
+        if is_of_a_store(record):
+            stream = (record.key or b"").decode(errors="replace")
+            raise InvalidArgument(
+                f"the key {stream!r} is a stream of an event store, and a tombstone would delete "
+                "all its events: write this record to another topic, or call `delete` of the store"
+            )
+
+
+def _records_of(
+    recent: RecentKeys, entries: Sequence[Entry], uploaded: _Uploaded
+) -> Iterator[VersionedRecord]:
+    yield from filter(None, uploaded.values())
+    while True:
+        local_start = recent.log.start_offset
+        local = [entry for entry in entries if entry.offset >= local_start]
+        try:
+            yield from starmap(decoded, chain.from_iterable(read_entries(recent.log, local)))
+            break
+        except OffsetOutOfRange:
+            if recent.log.start_offset == local_start:
+                raise
+    in_bucket = range(recent.index.start_offset, local_start)
+    offsets = [entry.offset for entry in entries if entry.offset in in_bucket]
+    if missing := [offset for offset in offsets if offset not in uploaded]:
+        raise UploadsNeeded(missing)
 
 
 def _content(record: Record | VersionedRecord) -> RecordData:

@@ -28,9 +28,11 @@ from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
+from quorumlog.log.format.indexed import CODEC, DELETION_TYPE, TYPE
 from quorumlog.log.format.messages import parse_body_as, parse_record
 from quorumlog.types import (
     PAGE_BYTES,
+    RECORD_ID,
     Buffer,
     VersionedRecord,
 )
@@ -243,6 +245,13 @@ def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[
     records = EncodedRecords()
     records.add(header, body, start)
     return [*records]
+
+
+def is_of_a_store(record: VersionedRecord) -> bool:
+    """Whether ``record`` has all headers of an event, or deletes a stream."""
+    headers = record.headers
+    is_typed = CODEC in headers or headers.get(TYPE) == DELETION_TYPE
+    return is_typed and TYPE in headers and RECORD_ID in headers
 
 
 def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> VersionedRecord:

@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from eventsourcing.persistence import OperationalError
+from eventsourcing.persistence import DataError
 from eventsourcing.tests import application as cases
 from eventsourcing.tests.persistence import InfrastructureFactoryTestCase
 from eventsourcing.utils import Environment
@@ -57,5 +57,5 @@ del InfrastructureFactoryTestCase
 
 @pytest.mark.parametrize("given", [{}, {"QUORUMLOG_SERVER": "", "QUORUMLOG_PATH": ""}])
 def test_a_missing_address_is_an_error_that_names_the_settings(given):
-    with pytest.raises(OperationalError, match="neither QUORUMLOG_SERVER nor QUORUMLOG_PATH"):
+    with pytest.raises(DataError, match="neither QUORUMLOG_SERVER nor QUORUMLOG_PATH"):
         QuorumlogFactory(given)

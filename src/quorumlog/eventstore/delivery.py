@@ -15,7 +15,7 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.subjects import Subjects
 from quorumlog.eventstore.translation import events_of, is_event
-from quorumlog.log.key_index.stream_guard import is_of_a_store
+from quorumlog.log.key_index.reading import is_of_a_store
 from quorumlog.types import VersionedRecord
 
 

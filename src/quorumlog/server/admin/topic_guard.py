@@ -36,8 +36,7 @@ from quorumlog.errors import (
     UnsafeChange,
 )
 from quorumlog.log.format.batch import Kind, iterate_batches
-from quorumlog.log.key_index.reading import decode_versioned
-from quorumlog.log.key_index.stream_guard import is_of_a_store
+from quorumlog.log.key_index.reading import decode_versioned, is_of_a_store
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId

@@ -21,11 +21,10 @@ from quorumlog._base.runtime.tasks import start_task
 from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError, StorageError
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.indexed import LIBRARY_TAGS, TAGS
-from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
+from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend, UploadsNeeded
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.queries import ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
-from quorumlog.log.key_index.stream_guard import UploadsNeeded
 from quorumlog.replication.replica import Replica
 from quorumlog.types import ExpectedVersions, VersionedRecord
 
