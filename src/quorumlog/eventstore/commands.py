@@ -101,7 +101,7 @@ class Retries:
 
 def _is_used_up_by_reading(argument: Any) -> bool:
     """Whether it is an iterator or a file, or a list, tuple or dict with one."""
-    values = [argument]
+    values: Iterable[object] = [argument]
     if type(argument) in (list, tuple, dict):
         values = argument.values() if type(argument) is dict else argument
     # By their classes, because a lazy object would run code at any access.
