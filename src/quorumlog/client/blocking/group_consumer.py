@@ -71,7 +71,8 @@ class SyncGroupTransaction(Outputs):
 
     def abort(self) -> None:
         """Write nothing. A loop continues at the positions that the group has. In ``work``, the
-        call of the handler fails."""
+        call of the handler fails.
+        """
         self._note_open()
         self._background.run(self._abort())
 
