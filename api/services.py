@@ -86,7 +86,11 @@ class Services(MethodTable):
             requests,
         )
         guard = TopicGuard(
-            broker, relay, self.tables.prepare_deletion, self.tables.has_shared_group
+            broker,
+            relay,
+            self.tables.prepare_deletion,
+            self.tables.has_shared_group,
+            broker.tables.group_readers,
         )
         topics = TopicAdmin(broker, guard)
         self.add(TABLES, self.tables)

@@ -18,7 +18,7 @@ from sim.clock import SimClock
 from sim.executor import ExecutorSpeed, SimExecutor
 from sim.process import Process
 from support import virtual_time
-from support.moving_cluster import MovingCluster
+from support.moving_cluster import SETTINGS, MovingCluster
 from support.waiting import until
 
 Test = Callable[..., Awaitable[None]]
@@ -88,7 +88,7 @@ def new_client(
     )
 
 
-def in_cluster(test: Test, size: int = 3) -> None:
+def in_cluster(test: Test, size: int = 3, settings: Any = SETTINGS) -> None:
     """Run ``test(cluster, client)`` in virtual time."""
 
     async def scenario(cluster: MovingCluster) -> None:
@@ -96,17 +96,17 @@ def in_cluster(test: Test, size: int = 3) -> None:
         async with new_client(cluster, "client") as client:
             await test(cluster, client)
 
-    cluster = MovingCluster(size)
+    cluster = MovingCluster(size, settings)
     cluster.loop.after_turn = None  # its checks need a different value in each record
     cluster.run(scenario)
 
 
-def on_nodes(size: int) -> Callable[[Test], Callable[[], None]]:
+def on_nodes(size: int, settings: Any = SETTINGS) -> Callable[[Test], Callable[[], None]]:
     """Make a test of ``async def test(cluster, client)``. Pytest passes further parameters."""
 
     def decorate(test: Test) -> Callable[[], None]:
         def run(**arguments: Any) -> None:
-            in_cluster(partial(test, **arguments), size)
+            in_cluster(partial(test, **arguments), size, settings)
 
         further = list(inspect.signature(test).parameters.values())[2:]
         run.__signature__ = inspect.Signature(further)  # type: ignore[attr-defined]

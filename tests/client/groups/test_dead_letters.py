@@ -108,7 +108,7 @@ async def test_a_queue_continues_when_redriven_letters_are_deleted_with_their_to
         await client.group("g").redrive("in")
         held, released = await take(queue, 2)
         await released.release(1)
-        await client.delete_topic(DEAD)
+        await client.delete_topic(DEAD, force=True)
         await held.accept()
         await client.create_topic(DEAD)
         await last.reject("")

@@ -111,7 +111,7 @@ async def test_dead_letters_that_are_trimmed_neither_count_nor_hold_up_a_redrive
     await client.delete_before("dead", 0, 1)
     assert await figures(client) == ({"in": 4}, 0)
     assert await client.group("g").redrive("in") == 4
-    await client.delete_before("dead", 0, 3)
+    await client.delete_before("dead", 0, 3, force=True)
     assert places(await run(client)) == [(0, 3), (0, 4)]
     assert await figures(client) == ({"in": 0}, 0)
 

@@ -98,7 +98,7 @@ async def test_redriven_jobs_are_lost_with_their_letters_but_trimmed_letters_are
         await group.redrive("in", 1)
         await (await queue.get()).retry_later(5)
     await group.redrive("in", 2)
-    await client.delete_before(DEAD, 0, 6)
+    await client.delete_before(DEAD, 0, 6, force=True)
     assert await deleted(client) == {DEAD: 3}
     assert await group.redrive("in") == 2
     assert await deleted(client) == {DEAD: 3}

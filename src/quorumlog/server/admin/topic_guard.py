@@ -2,12 +2,13 @@
 
 ``TopicAdmin`` asks the guard before it alters, trims or deletes a topic, unless the operator has
 given ``force``. Only the check that a topic can become a table also applies with ``force``. The
-guard protects four things:
+guard protects five things:
 
 - Keyed and compacted topics: more partitions would send most keys to another partition.
 - Event stores: retention, trimming or compaction would cut the beginnings off their streams. No
   setting marks a topic as an event store, so the guard reads some of its records.
 - Tables: one that is deleted may have locks, members, or transactions that are not delivered yet.
+- Redriven dead letters: they stay in their topic until their group or queue has finished them.
 - Consumer groups in the shared table: a new queue with the name of one would hide it in the tools.
 
 These checks run before a command is proposed, and not when it is applied: nodes of all releases
@@ -18,11 +19,13 @@ the ``LeaderRelay``. An event store uses partition 0 of its topic, with one key 
 events.
 """
 
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Final
+from itertools import islice
+from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.quoting import command_line
 from quorumlog._base.runtime.scheduler import Work, defer
 from quorumlog.errors import (
     InvalidArgument,
@@ -36,8 +39,10 @@ from quorumlog.errors import (
     UnsafeChange,
 )
 from quorumlog.log.format.batch import Kind, iterate_batches
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.reading import decode_versioned, is_of_a_store
-from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
+from quorumlog.protocol.job_headers import ORIGIN_TOPIC
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import apply_command
@@ -48,12 +53,17 @@ from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_B
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.partition.values import Earliest, Latest
 
+if TYPE_CHECKING:
+    from quorumlog.server.groups.readers import GroupReaders
+
 HOW_TO_FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
 _READ_BYTES: Final = 128 * 1024
 _SAMPLE_READS: Final = 8
 """The search for events makes at most this number of reads at each end of the partition."""
 _NEWEST_RECORDS: Final = 100
 """The search among the newest records begins this far before the end."""
+_SAMPLE_PARTITIONS: Final = 16
+"""The search for dead letters reads at most this number of partitions."""
 _PARTIAL_STREAMS: Final = (
     "would delete the first events of its streams, which would then load without them: use "
     "`truncate` or `delete` of the store, and cleanup scavenge"
@@ -70,6 +80,7 @@ class TopicGuard:
         relay: LeaderRelay,
         prepare_deletion: Callable[[str, TopicId], Awaitable[None]],
         has_shared_group: Callable[[str], Awaitable[bool]],
+        group_readers: "Callable[[], GroupReaders]",
     ) -> None:
         """``prepare_deletion`` asks the leader of a table whether it can be deleted, and raises
         UnsafeChange if not. From feature level 0.3 on, the leader also *seals* the table, which
@@ -79,6 +90,7 @@ class TopicGuard:
         self._relay = relay
         self._prepare_deletion = prepare_deletion
         self._has_shared_group = has_shared_group
+        self._group_readers = group_readers
 
     async def check_creation(self, name: str) -> None:
         """Raise InvalidArgument if this is the table of a new queue, and a shared group has its
@@ -122,6 +134,9 @@ class TopicGuard:
         # storage. One that is not tiered any more may still have records there.
         if after.cleanup != before.cleanup and not after._is_tiered:
             await self._check_reaches_objects(topic, after.cleanup)
+        is_newly_compacted = after.cleanup == COMPACT != before.cleanup
+        if is_newly_compacted or _lowered_limit(before, after):
+            await self.check_redrives(name, topic_id, "these settings could delete")
         harm = _harm_to_events(before, after)
         if harm is None or not before._can_hold_events:
             return
@@ -202,6 +217,78 @@ class TopicGuard:
             start = await self._broker.find_offset(topic.name, 0, Earliest(), topic_id)
             if offset > start.offset and await self._has_events(topic, topic_id):
                 raise _harms_events(topic, f"trimming it {_PARTIAL_STREAMS}")
+        await self.check_redrives(name, topic_id, "trimming it would delete", {partition: offset})
+
+    async def check_redrives(
+        self, name: str, topic_id: TopicId, harm: str, ends: Mapping[int, int] | None = None
+    ) -> None:
+        """Refuse a change that may delete dead letters which are redriven and not finished. They
+        are in no list of dead letters any more, so the operator takes them for safe.
+
+        Args:
+            ends: only the records before these offsets, by partition, are deleted. None: all.
+        """
+        metadata = self._broker.metadata
+        topic = metadata.topic(name)
+        has_groups = any(it.name.startswith((GROUP_TABLE, QUEUE_TABLE)) for it in metadata.topics())
+        if topic.config.table or not has_groups:
+            return
+        topic_id = topic_id or metadata.topic_id(name)
+        try:
+            redriven = await self._group_readers().redriven(name, topic.partitions[0].group)
+        except Unavailable as error:
+            # The outage of one group must not prevent changes of all other topics.
+            if not await self._has_dead_letters(
+                name, topic_id, ends or range(len(topic.partitions))
+            ):
+                return
+            raise Unavailable(
+                f"topic {name!r} may have redriven dead letters that are not finished, and "
+                f"{error}. {HOW_TO_FORCE}"
+            ) from error
+        starts: dict[int, int] = {}
+        counts: Counter[str] = Counter()
+        for group, partition, offsets in redriven:
+            if partition >= len(topic.partitions) or (ends is not None and partition not in ends):
+                continue
+            if partition not in starts:
+                starts[partition] = await self._relay.find_offset(
+                    name, partition, Earliest(), topic_id
+                )
+            start = starts[partition]
+            end = offsets[-1].stop if ends is None else ends[partition]
+            counts[group] += sum(
+                len(range(max(it.start, start), min(it.stop, end))) for it in offsets
+            )
+        if +counts:
+            [(group, count)] = counts.most_common(1)
+            describe = command_line("quorumlog group describe {}", group)
+            raise UnsafeChange(
+                f"topic {name!r} has dead letters that group {group!r} has redriven and not "
+                f"finished, and {harm} {count} of them: run the group's consumers until "
+                f"`{describe}` shows no lag. {HOW_TO_FORCE}"
+            )
+
+    async def _has_dead_letters(
+        self, name: str, topic_id: TopicId, partitions: Iterable[int]
+    ) -> bool:
+        """Whether one of the oldest records of these partitions is a dead letter. True also if
+        that cannot be told."""
+        try:
+            for partition in islice(partitions, _SAMPLE_PARTITIONS):
+                start = await self._relay.find_offset(name, partition, Earliest(), topic_id)
+                fetched = await self._relay.fetch(
+                    name, partition, start, _READ_BYTES, 0.0, topic_id
+                )
+                for batch in iterate_batches(fetched.data):
+                    if batch.header.kind is Kind.RECORDS and any(
+                        ORIGIN_TOPIC in record.headers
+                        for record in decode_records(batch.header, batch.body)
+                    ):
+                        return True
+        except (OffsetOutOfRange, StorageError, Unavailable):
+            return True
+        return False
 
     async def delete_table(self, topic: Topic, topic_id: TopicId) -> None:
         """Delete a table if nothing depends on it. Also raises OutcomeUnknown."""
@@ -295,10 +382,16 @@ def _harm_to_events(before: TopicConfig, after: TopicConfig) -> str | None:
         return "cleanup compact would keep only the newest event of each stream: use scavenge"
     if not after.key_index:
         return "it cannot load or append without its key index"
+    limit = _lowered_limit(before, after)
+    return None if limit is None else f"{limit} {_PARTIAL_STREAMS}"
+
+
+def _lowered_limit(before: TopicConfig, after: TopicConfig) -> str | None:
+    """The name and the new value of a retention limit that is set or lowered, if any."""
     for name in RETENTION_LIMITS:
         old, new = getattr(before, name), getattr(after, name)
         if new != UNSET and (old == UNSET or new < old):
-            return f"{name} {new} {_PARTIAL_STREAMS}"
+            return f"{name} {new}"
     return None
 
 

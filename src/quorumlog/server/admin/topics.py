@@ -241,6 +241,9 @@ class TopicAdmin:
         if not force or metadata.has_level(LEVEL_0_3):
             topic_id = await self._guard.identify(name, topic_id)
         is_table = metadata.has_topic(name) and metadata.topic(name).config.table
+        if not force and not is_table:
+            check_deletable(metadata.topic(name))
+            await self._guard.check_redrives(name, topic_id, "deleting it would lose")
         deletion = await self._plan_deletion(name, is_table=is_table)
         if is_table and not force:
             check_deletable(metadata.topic(name))

@@ -6,7 +6,8 @@ deleted in three steps:
 1. The records are compacted up to an offset. The tombstone of the key remains.
 2. When every member has done so, the leader commits that offset and the time: the *horizon*.
 3. The tombstones before the horizon are removed when it is ``tombstone_retention_ms`` old and all
-   checkpoints have passed it, or when it is ``max_tombstone_retention_ms`` old.
+   checkpoints, consumer groups and queues have passed it, or when it is
+   ``max_tombstone_retention_ms`` old.
 
 A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
 
@@ -27,18 +28,19 @@ on every node.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cached_property, partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.scheduler import Work
-from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
+from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, Unavailable
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
 from quorumlog.log.cleaning.retention import SegmentExtent
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.log import SegmentInfo
+from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -57,7 +59,25 @@ MIN_DIRTY_RATIO: Final = 0.5
 """A partition is compacted when this share of its sealed segments, by size, never was. So each
 record is read about twice."""
 
+_SURVEYS_PER_RETENTION: Final = 24
+"""While a group holds tombstones back, the groups are asked this often in each
+``tombstone_retention_ms``. That takes a call for each group of the cluster."""
+
 _log = get_logger(__name__)
+
+GroupsBehind = Callable[[Mapping[RaftGroupId, int]], Awaitable[Mapping[RaftGroupId, Sequence[str]]]]
+"""See ``GroupReaders.behind`` in ``groups/readers.py``."""
+
+
+class _Release(NamedTuple):
+    """Tombstones before ``offset`` that are due, unless a group needs them. ``checkpoints`` have
+    not reached them, which requires ``is_overdue``."""
+
+    partition: OpenPartition
+    term: int
+    offset: Offset
+    is_overdue: bool
+    checkpoints: Sequence[str]
 
 
 class CompactionReconciler:
@@ -96,6 +116,15 @@ class CompactionReconciler:
         self._decided: list[Deletion] = []
         """The decisions of the present call. They wait until this node has confirmed that its copy
         of the topics' settings is current, so that no outdated setting deletes records."""
+        self._groups_behind: GroupsBehind | None = None
+        self._releases: dict[RaftGroupId, _Release] = {}
+        """Those of the present call. One survey of the groups serves them all."""
+        self._next_survey_s: dict[RaftGroupId, float] = {}
+        """For the partitions whose tombstones a group has held back."""
+
+    def find_groups_with(self, groups_behind: GroupsBehind) -> None:
+        """The broker calls this, because it serves the tables of the groups."""
+        self._groups_behind = groups_behind
 
     # These two are imported at their first use, because most nodes have no transactions.
 
@@ -135,6 +164,7 @@ class CompactionReconciler:
             if replica.serving and not replica.is_low_on_space:
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._step(partition)
+        is_busy |= await self._release_unneeded()
         decided, self._decided = self._decided, []
         await self._partitions.propose_confirmed(decided, "compaction_failed")
         self.is_busy = is_busy or bool(self._proposed)
@@ -248,7 +278,8 @@ class CompactionReconciler:
         return True
 
     async def _release_tombstones(self, partition: OpenPartition) -> bool:
-        """Let the replicas remove the tombstones before the horizon, if that is due."""
+        """Let the replicas remove the tombstones before the horizon, if that is due. Where groups
+        may read the partition, :meth:`_release_unneeded` decides, and this returns False."""
         config = partition.config
         replica = partition.replica
         state = partition.machine.compaction
@@ -270,8 +301,44 @@ class CompactionReconciler:
         behind = _checkpoints_before(partition, offset)
         if not is_old or (behind and not is_overdue):
             return False
-        self._decide(partition, CompactionState(tombstones_before=offset), unread_by=behind)
-        return True
+        # Each group has an internal table, so asking for those would take a square number of calls.
+        if is_internal_table(partition.name.partition("/")[0]):
+            self._decide(partition, CompactionState(tombstones_before=offset), unread_by=behind)
+            return True
+        now_s, term = asyncio.get_running_loop().time(), replica.core.term
+        if is_overdue or now_s >= self._next_survey_s.get(replica.group, 0):
+            self._releases[replica.group] = _Release(partition, term, offset, is_overdue, behind)
+        return False
+
+    async def _release_unneeded(self) -> bool:
+        """Decide on the tombstones that are due in this call. Returns whether any are released."""
+        releases, self._releases = self._releases, {}
+        behind: Mapping[RaftGroupId, Sequence[str]] = {}
+        if releases and self._groups_behind is not None:
+            try:
+                offsets = {at: release.offset for at, release in releases.items()}
+                behind = await self._groups_behind(offsets)
+            except Unavailable:
+                releases = {at: each for at, each in releases.items() if each.is_overdue}
+                behind = dict.fromkeys(releases, ("(unknown)",))
+        now_s, has_released = asyncio.get_running_loop().time(), False
+        if releases:
+            self._next_survey_s = {
+                at: due_s for at, due_s in self._next_survey_s.items() if due_s > now_s
+            }
+        for at, (partition, term, offset, is_overdue, checkpoints) in releases.items():
+            groups = behind.get(at, ())
+            if groups and not is_overdue:
+                retention_s = partition.config.tombstone_retention_ms / 1000
+                self._next_survey_s[at] = now_s + retention_s / _SURVEYS_PER_RETENTION
+                continue
+            state = CompactionState(tombstones_before=offset)
+            # The release replaces another step of this call: one command is proposed at a time.
+            self._decided = [it for it in self._decided if it.partition is not partition]
+            propose = partial(self._propose, partition, state, checkpoints, groups)
+            self._decided.append(Deletion(partition, term, propose))
+            has_released = True
+        return has_released
 
     def _decide(
         self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
@@ -281,19 +348,25 @@ class CompactionReconciler:
         self._decided.append(Deletion(partition, partition.replica.core.term, propose))
 
     def _propose(
-        self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
+        self,
+        partition: OpenPartition,
+        state: CompactionState,
+        unread_by: Sequence[str] = (),
+        groups: Sequence[str] = (),
     ) -> None:
-        """Propose ``state``. ``unread_by`` names the checkpoints that may miss tombstones."""
+        """Propose ``state``. ``unread_by`` names the checkpoints that may miss tombstones, and
+        ``groups`` the consumer groups and queues."""
         replica, before = partition.replica, state.tombstones_before
         if not set(_checkpoints_before(partition, before)) <= set(unread_by):
             return  # a checkpoint was set since the decision
         self._propose_draft(replica, partition.machine.compaction_draft(state))
-        if unread_by:
+        if unread_by or groups:
             _log.warning(
                 "tombstones_removed_unread",
                 partition=partition.name,
                 before_offset=before,
                 checkpoints=unread_by,
+                groups=list(groups),
             )
 
     def _propose_draft(self, replica: Replica, command: Draft, uses_reserve: bool = False) -> None:

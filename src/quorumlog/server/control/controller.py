@@ -344,6 +344,7 @@ class Controller:
             config=retention,
         )
         self.purge_waits_for = self._compaction.purge_waits_for
+        self.find_groups_with = self._compaction.find_groups_with
         self._host.clean_points.on_awaited = self._local_compaction_loop.trigger
         self._host.clean_points.on_emptied = self._replica_loop.trigger
         self._trimming = LogTrimming(
