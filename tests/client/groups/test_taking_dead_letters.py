@@ -105,12 +105,13 @@ async def test_redriven_records_outlive_their_topic(cluster, client):
 
 
 @on_nodes(1)
-async def test_a_new_queue_warns_of_a_compacted_dead_letter_topic(cluster, client):
+async def test_a_new_queue_refuses_a_compacted_dead_letter_topic(cluster, client):
     await fill(client, "in", 1)
     await fill(client, "in.g.dead-letters", 1, cleanup="compact")
-    with pytest.warns(RuntimeWarning, match="only the last dead letter of each key"):
+    with pytest.raises(InvalidArgument, match="only the last dead letter of each key"):
         async with client.queue("in", "g") as queue:
             await queue.open()
+    assert await client.list_groups() == {}
 
 
 async def leave_unfinished(client, *offsets):

@@ -56,6 +56,7 @@ from quorumlog.protocol.names import (
     QUEUE_TABLE,
     dead_letter_topic,
 )
+from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.types import Start, V
 
 _log = get_logger(__name__)
@@ -161,8 +162,10 @@ class Queue(KeepsFormerNames, Generic[V]):
             )
         if (earlier := await services.find(dead_letters)) is None:
             await services.create_topic(dead_letters)
-        elif "." in topic + self.group and not await _works_on(services, topic, self.group):
-            await _check_no_namesake(services, topic, self.group)
+        elif not await _works_on(services, topic, self.group):
+            await _check_not_compacted(services, dead_letters)
+            if "." in topic + self.group:
+                await _check_no_namesake(services, topic, self.group)
         await self._join(earlier)
         self._is_open = True
         services.members[self] = None
@@ -441,6 +444,15 @@ async def _works_on(services: GroupServices, topic: str, group: str) -> bool:
         return False
     table: AsyncTable[bytes] = AsyncTable(services.port(QUEUE_TABLE + group), None)
     return await table.get(f"{keys.SETTINGS}{topic}") is not None
+
+
+async def _check_not_compacted(services: GroupServices, dead_letters: str) -> None:
+    with suppress(PermissionDenied):  # a consumer needs no access to its dead letters
+        if (await services.topic_config(dead_letters)).cleanup == COMPACT:
+            raise InvalidArgument(
+                f"topic {dead_letters!r} is compacted, so it would keep only the last dead letter "
+                "of each key: delete it, and let the queue create it"
+            )
 
 
 async def _check_no_namesake(services: GroupServices, topic: str, group: str) -> None:

@@ -41,7 +41,6 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.reading import decode_versioned, is_of_a_store
-from quorumlog.protocol.job_headers import ORIGIN_TOPIC
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
@@ -274,6 +273,8 @@ class TopicGuard:
     ) -> bool:
         """Whether one of the oldest records of these partitions is a dead letter. True also if
         that cannot be told."""
+        from quorumlog.protocol.job_headers import ORIGIN_TOPIC  # only nodes with groups need it
+
         try:
             for partition in islice(partitions, _SAMPLE_PARTITIONS):
                 start = await self._relay.find_offset(name, partition, Earliest(), topic_id)

@@ -33,7 +33,6 @@ from quorumlog.protocol.group_letters import (
     tally_key,
 )
 from quorumlog.protocol.names import dead_letter_topic, redriven_checkpoint
-from quorumlog.protocol.topic_config import COMPACT
 
 
 async def take_back_redrives(table: AsyncTable[bytes], group: str, topic: str) -> None:
@@ -165,13 +164,6 @@ async def take_over_queue_progress(
     """Let a queue that is new in ``topic`` begin after the dead letters that are finished.
     ``layout`` is that of its dead-letter topic."""
     name = dead_letter_topic(topic, group)
-    with suppress(PermissionDenied):
-        if (await services.topic_config(name)).cleanup == COMPACT:
-            warn_of_loss(
-                f"topic {name!r} is compacted, so it keeps only the last dead letter of each key: "
-                "delete it, and let the queue create it",
-                may_raise=False,
-            )
     for (_, dead), start in (await kept_starts(services, group, [topic], name, layout)).items():
         key, offset = f"{keys.REDRIVE}{dead}", b"%d" % start
         with suppress(ComparisonFailed):  # it is not new
