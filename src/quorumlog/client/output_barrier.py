@@ -130,8 +130,9 @@ class Losses:
     def lost_count(self) -> int:
         """The number of accepted records that have failed unnoticed.
 
-        The program has noticed an error that ``send`` or ``send_many`` raises, that its callback
-        gets, or that it has taken from the future before this is read.
+        The program has noticed an error that ``send`` or ``send_many`` raises, or that it has taken
+        from the future before this is read. An error that a callback gets is noticed for its
+        producer, but not for the commits of the client.
         """
         self._count_down_to(0)
         return self._lost_count
@@ -212,17 +213,11 @@ class OutputBarrier(ClientLosses):
         super().__init__({})
         self.shutdown = Shutdown(now_s)
         self.strays = Strays(self.producers)
-        self.called_back = ClientLosses(self.producers)
-        """The failures that went to ``on_delivery``, which are not in ``lost_count``."""
         self.feeds: dict[Feed, None] = {}
         """Those that read a consumer. Any thread may add one."""
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""
         self._close_deadline_s: float | None = None
-
-    def note_flushed(self, producer: OpenProducer) -> None:
-        super().note_flushed(producer)
-        self.called_back.note_flushed(producer)
 
     async def settled(self) -> None:
         """Send all accepted records now, and wait until each is acknowledged or has failed.
@@ -255,34 +250,25 @@ class OutputBarrier(ClientLosses):
 
 
 class ConsumerOutputs:
-    """The outputs that the commits of one consumer depend on, outside of ``work``.
-
-    Attributes:
-        trusts_callbacks: a failure that ``on_delivery`` gets is no loss. Released programs rely on
-            that, so only ``commit(records)`` ends it.
-    """
+    """The outputs that the commits of one consumer depend on, outside of ``work``."""
 
     def __init__(self, barrier: OutputBarrier) -> None:
-        self.trusts_callbacks = True
         self._barrier = barrier
-        self._known_counts = {barrier: 0, barrier.called_back: 0}
+        self._known_count = 0
 
     def skip_all(self) -> None:
         """The losses so far fail no commit."""
-        self._known_counts = {losses: losses.lost_count for losses in self._known_counts}
+        self._known_count = self._barrier.lost_count
 
     def skip_flushed(self) -> None:
         """The losses that ``flush`` has raised fail no commit."""
-        for losses, count in self._known_counts.items():
-            self._known_counts[losses] = losses.skip_flushed(count)
+        self._known_count = self._barrier.skip_flushed(self._known_count)
 
     async def first_loss(self) -> QuorumlogError | None:
         """Wait for the outputs, and return an error if one is lost."""
-        await self._barrier.settled()
-        for losses, count in self._known_counts.items():
-            if losses.lost_count > count and (losses is self._barrier or not self.trusts_callbacks):
-                return losses.last_error
-        return None
+        barrier = self._barrier
+        await barrier.settled()
+        return barrier.last_error if barrier.lost_count > self._known_count else None
 
 
 class OutputsSince(NamedTuple):
