@@ -3,8 +3,9 @@
 ``records.py`` describes the format. The loops in ``loops/`` read it faster.
 """
 
+from collections.abc import Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from quorumlog._base.runtime.varints import read_varint
 from quorumlog.errors import InvalidBatch
@@ -101,3 +102,34 @@ def not_sparse() -> InvalidBatch:
 
 def wrong_count(expected: int, got: int) -> InvalidBatch:
     return InvalidBatch(f"the batch header says {expected} records, but the body has {got}")
+
+
+def headers_by_name(headers: Sequence[Any]) -> dict[str, bytes]:
+    """Return the messages of a record's headers as a dict that has all their values.
+
+    A Kafka producer can repeat a name. The name then has its last value, and the earlier ones are
+    ``name#1``, ``name#2`` and so on, with further ``#`` if the record has such a name.
+    """
+    found = {header.key: header.value for header in headers}
+    if len(found) == len(headers):
+        return found
+    values_of: dict[str, list[bytes]] = {}
+    for header in headers:
+        values_of.setdefault(header.key, []).append(header.value)
+    for name, values in values_of.items():
+        for number, value in enumerate(values[:-1], 1):
+            numbered = f"{name}#{number}"
+            while numbered in found:
+                numbered += "#"
+            found[numbered] = value
+    return found
+
+
+def number_repeated_headers(record: Any) -> None:
+    """Give the headers of a record's message the names of :func:`headers_by_name`, because the
+    messages of the API have a map."""
+    found = headers_by_name(record.headers[:])
+    if len(found) > len({header.key for header in record.headers}):
+        del record.headers[:]
+        for name, value in found.items():
+            record.headers.add(key=name, value=value)

@@ -10,7 +10,7 @@ from fuzz.target import Target, expect
 from quorumlog._shared.arrow.json_columns import JsonColumns, MisfitRow
 from quorumlog._shared.arrow.record_arrays import decode_bodies
 from quorumlog.errors import InvalidArgument, InvalidBatch
-from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.messages import headers_by_name, parse_body
 from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 
@@ -46,7 +46,7 @@ def _check_records(data: bytes) -> None:
         expected = (
             record.event_time_ms if record.HasField("event_time_ms") else 7,
             record.key if record.HasField("key") else None,
-            list({each.key: each.value for each in record.headers}.items()),
+            list(headers_by_name(record.headers).items()),
             record.value if record.HasField("value") else None,
         )
         expect(row == expected, "a row has the fields that protobuf decodes")

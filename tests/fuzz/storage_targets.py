@@ -36,6 +36,7 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     join_batches,
 )
+from quorumlog.log.format.messages import headers_by_name
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import check_records, decode_records, encode_body
@@ -243,7 +244,7 @@ def _by_protobuf(body: bytes) -> list[Record]:
             Offset(offset),
             record.value if record.HasField("value") else None,
             record.key if record.HasField("key") else None,
-            {item.key: item.value for item in record.headers},
+            headers_by_name(record.headers),
             0,
         )
         for offset, record in enumerate(RecordBatch.FromString(body).records)

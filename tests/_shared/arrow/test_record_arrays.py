@@ -6,6 +6,7 @@ import pytest
 from quorumlog import InvalidBatch
 from quorumlog._shared.arrow.record_arrays import decode_bodies
 from quorumlog.log._pb.record_pb2 import Header, Record, RecordBatch
+from quorumlog.log.format.messages import headers_by_name
 
 APPEND_TIME_MS = 7
 FIRST_MS, LAST_MS = -62_135_596_800_000, 253_402_300_799_999
@@ -27,7 +28,7 @@ def check(records):
     assert arrays.event_times_ms.tolist() == column("event_time_ms", APPEND_TIME_MS)
     assert arrays.keys.to_pylist() == column("key")
     assert arrays.values.to_pylist() == column("value")
-    headers = [list({each.key: each.value for each in it.headers}.items()) for it in records]
+    headers = [list(headers_by_name(it.headers).items()) for it in records]
     assert arrays.headers.to_pylist() == headers * 2
 
 

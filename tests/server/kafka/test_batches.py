@@ -174,7 +174,7 @@ def test_columns_and_filters_read_null_and_repeated_headers(form):
     (batch,) = stored(drafted(built([Sent(b"v", b"k", HEADERS)] * 20), form=form))
     values, keys, headers, times = RecordColumns.of_batch(batch.header, batch.body, 0, 20).fields()
     assert (values, keys, times) == ([b"v"] * 20, [b"k"] * 20, [TIME_MS] * 20)
-    assert headers == [{"a": b"2", "null": b"", "empty": b"", "": b"", "é": b"x"}] * 20
+    assert headers == [{"a": b"2", "a#1": b"1", "null": b"", "empty": b"", "": b"", "é": b"x"}] * 20
     assert given_times(batch) == ([TIME_MS] * 20, 20)
 
 

@@ -7,7 +7,7 @@ from support.kafka_batches import Sent, built
 from support.kafka_wire import connected
 
 HEADERS = (("a", None), ("b", b"old"), ("b", None), ("c", None), ("c", b"new"), ("", None))
-READ = {"a": b"", "b": b"", "c": b"new", "": b""}
+READ = {"a": b"", "b": b"", "c": b"new", "": b"", "b#1": b"old", "c#1": b""}
 FIELDS = [(None, None), (b"", b""), (b"k", None), (None, b"\x18\x01")]
 
 

@@ -22,6 +22,21 @@ def parse(bytes data not None, count):
     return decoding.parse(data, count)
 
 
+cdef int add_earlier_values(dict found, Reader encoded) except -1:
+    """As `headers_by_name`, which `Records` must not call, because it is Python code."""
+    cdef Header header
+    cdef dict values_of = {}
+    while take_header(&encoded, &header):
+        values_of.setdefault(text_of(header.name), []).append(bytes_of(header.value))
+    for name, values in values_of.items():
+        for number, value in enumerate(values[:-1], 1):
+            numbered = f"{name}#{number}"
+            while numbered in found:
+                numbered += "#"
+            found[numbered] = value
+    return 0
+
+
 @cython.final
 cdef class ParsedBody:
     cdef bytes data
@@ -102,9 +117,12 @@ cdef class Walk:
         if not has_more(encoded):
             return NO_HEADERS
         cdef dict headers = {}
-        while take_header(&encoded, &header):
+        cdef Reader rest = encoded
+        while take_header(&rest, &header):
             headers[self.name_of(header.name, number)] = bytes_of(header.value)
             number += 1
+        if len(headers) < number:
+            add_earlier_values(headers, encoded)
         return headers
 
     cdef inline str name_of(self, Reader encoded, Py_ssize_t number):

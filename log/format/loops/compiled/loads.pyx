@@ -77,6 +77,8 @@ cdef object decode(bytes encoded, offset, timestamp_ms, version):
     find_fields(reader_of(encoded), &fields)
     while take_header(&fields.headers, &header):
         headers[text_of(header.name)] = bytes_of(header.value)
+    if len(headers) < fields.header_count:
+        raise Unusual
     value = bytes_of(fields.value) if fields.has_value else None
     key = bytes_of(fields.key) if fields.has_key else None
     read_only = MappingProxyType(headers) if headers else NO_HEADERS

@@ -129,6 +129,7 @@ cdef bytes place_records(bytes body, unsigned int partition, offsets, timestamps
             put_field(content, KEY_TAG, fields.key)
         if fields.has_value:
             put_field(content, VALUE_TAG, fields.value)
+        check_distinct_names(fields)
         put_map_entries(content, fields.headers)
         put_unless_zero(content, PARTITION_TAG, partition)
         put_unless_zero(content, OFFSET_TAG, offset)
@@ -142,6 +143,21 @@ cdef bytes place_records(bytes body, unsigned int partition, offsets, timestamps
     if take_record(&rest, &record):
         raise Unusual
     return result.result()
+
+
+cdef inline int check_distinct_names(Fields fields) except -1:
+    cdef Header header, other
+    cdef Reader later
+    if fields.header_count < 2:
+        return 0
+    if fields.header_count > MAX_COMPARED_HEADERS:
+        raise Unusual
+    while take_header(&fields.headers, &header):
+        later = fields.headers
+        while take_header(&later, &other):
+            if are_equal(header.name, other.name):
+                raise Unusual
+    return 0
 
 
 cdef inline int put_map_entries(Writer writer, Reader headers) except -1:
@@ -225,8 +241,7 @@ cdef class ColumnsWriter:
             find_fields(record, &fields)
             self.keys.add(fields.key, fields.has_key)
             self.values.add(fields.value, fields.has_value)
-            if fields.header_count > MAX_COMPARED_HEADERS:
-                raise Unusual
+            check_distinct_names(fields)
             put_native(self.header_counts, fields.header_count, 8)
             self.add_headers(fields.headers)
             self.has_times.put_byte(fields.has_time)
@@ -236,14 +251,9 @@ cdef class ColumnsWriter:
         return count
 
     cdef inline int add_headers(self, Reader headers) except -1:
-        cdef Header header, other
-        cdef Reader later
+        cdef Header header
         while take_header(&headers, &header):
             check_text(header.name)
-            later = headers
-            while take_header(&later, &other):
-                if are_equal(header.name, other.name):
-                    raise Unusual
             self.header_names.add(header.name, True)
             self.header_values.add(header.value, True)
         return 0

@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError
 
 from quorumlog.log._pb.columns_pb2 import MergedBatch
 from quorumlog.log._pb.record_pb2 import Record
-from quorumlog.log.format.messages import parse_plain, time_of
+from quorumlog.log.format.messages import headers_by_name, parse_plain, time_of
 from quorumlog.log.format.record_forms import Fields, RecordForm, records_of
 from quorumlog.types import NO_HEADERS
 
@@ -28,7 +28,7 @@ class ParsedBody:
         return _values(self._messages[wanted])
 
     def headers(self, wanted: slice) -> Sequence[Mapping[str, bytes]]:
-        """Of two headers with one name, the last counts."""
+        """As :func:`headers_by_name`."""
         return _headers(self._messages[wanted])
 
     def fields(self, wanted: slice) -> Fields:
@@ -66,10 +66,7 @@ def _keys(messages: Sequence[Record]) -> list[bytes | None]:
 
 
 def _headers(messages: Sequence[Record]) -> list[Mapping[str, bytes]]:
-    return [
-        {header.key: header.value for header in record.headers[:]} or NO_HEADERS
-        for record in messages
-    ]
+    return [headers_by_name(record.headers[:]) or NO_HEADERS for record in messages]
 
 
 def _times(messages: Sequence[Record]) -> list[int | None]:

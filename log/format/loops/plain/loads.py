@@ -20,7 +20,7 @@ from quorumlog.log.format.indexed import (
     ROW_FIELDS,
     WHOLE_BATCH,
 )
-from quorumlog.log.format.messages import KEY_TAG, VALUE_TAG, parse_record
+from quorumlog.log.format.messages import KEY_TAG, VALUE_TAG, headers_by_name, parse_record
 from quorumlog.types import NO_HEADERS, RECORD_ID, Offset, VersionedRecord, with_event_time
 
 K = TypeVar("K")
@@ -78,7 +78,7 @@ def add_verified(
 def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> VersionedRecord:
     """Decode the message of one record. Raises InvalidBatch."""
     message = parse_record(encoded)
-    headers = {header.key: header.value for header in message.headers[:]}
+    headers = headers_by_name(message.headers[:])
     record = VersionedRecord(
         Offset(offset),
         message.value if message.HasField("value") else None,

@@ -12,7 +12,12 @@ from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch, PlacedBatch
 from quorumlog.log.format.column_buffers import MISSING, ColumnBuffers, Contents
 from quorumlog.log.format.loops.plain.decoding import ParsedBody
-from quorumlog.log.format.messages import RECORD_TAG, end_of_field, parse_plain
+from quorumlog.log.format.messages import (
+    RECORD_TAG,
+    end_of_field,
+    number_repeated_headers,
+    parse_plain,
+)
 from quorumlog.types import Buffer
 
 _View = TypeVar("_View", EncodedBatch, PlacedBatch)
@@ -77,11 +82,13 @@ def placed(
         record.partition = partition
         record.offset = offset
         record.timestamp_ms = timestamp_ms
+        if len(record.headers) > 1:
+            number_repeated_headers(record)
     return batch.SerializeToString()
 
 
 def columns(bodies: Sequence[Buffer], counts: Sequence[int]) -> ColumnBuffers:
-    """The records of all bodies. Of two headers with one name, the last value counts.
+    """The records of all bodies.
 
     Raises:
         InvalidBatch: a body is invalid, or does not have its item of ``counts`` as records.

@@ -25,7 +25,7 @@ from quorumlog.protocol.pending_jobs import Content
 from quorumlog.server.groups.control import POLL_S, control, rows_of
 from quorumlog.server.groups.lost_jobs import add_lost, warn_of_deletion
 from quorumlog.server.groups.ports import Topics
-from quorumlog.server.groups.reading import Rereader, with_empty_for_null
+from quorumlog.server.groups.reading import Rereader, with_headers_for_map
 
 MAX_BACKLOG: Final = 10_000
 """If this number of records waits for the dead-letter topic, the queue delivers no more."""
@@ -145,7 +145,7 @@ class _Letters:
 
 async def copies_deleted_event(topics: Topics, topic: str, letter: Content) -> bool:
     """Whether the record of which ``letter`` is the dead letter was deleted from ``topic``."""
-    record = pb.Record.FromString(with_empty_for_null(letter.encoded))
+    record = pb.Record.FromString(with_headers_for_map(letter.encoded))
     partition = keys.number_of(record.headers.get(headers.ORIGIN_PARTITION))
     offset = keys.number_of(record.headers.get(headers.ORIGIN_OFFSET))
     is_of_topic = record.headers.get(headers.ORIGIN_TOPIC) == topic.encode()
@@ -159,7 +159,7 @@ async def copies_deleted_event(topics: Topics, topic: str, letter: Content) -> b
 
 def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:
     """Make ``record`` the dead letter: the original ``content``, with headers about its end."""
-    record.MergeFromString(with_empty_for_null(content.encoded))
+    record.MergeFromString(with_headers_for_map(content.encoded))
     added = {headers.ATTEMPTS: death.attempts, headers.REASON: death.reason}
     if source.topic == death.topic:  # a record that was redriven has its origin already
         added |= {

@@ -64,7 +64,7 @@ from quorumlog.server.groups.position_check import PositionCheck
 from quorumlog.server.groups.queue_changes import QueueChanges
 from quorumlog.server.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.server.groups.read_ahead import ReadAhead
-from quorumlog.server.groups.reading import LaneReader, Rereader, with_empty_for_null
+from quorumlog.server.groups.reading import LaneReader, Rereader, with_headers_for_map
 
 _log = get_logger(__name__)
 
@@ -276,7 +276,7 @@ class QueueServer:
                 continue
             queue.state.trim(record)
             job = response.jobs.add()
-            job.MergeFromString(with_empty_for_null(content.encoded))
+            job.MergeFromString(with_headers_for_map(content.encoded))
             job.partition, job.offset = source.partition, record.offset
             job.attempt, job.timestamp_ms = record.attempts, content.timestamp_ms
             # Also if it is false: a record may have an unknown field with this number.

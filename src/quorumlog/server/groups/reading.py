@@ -28,7 +28,7 @@ from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog.errors import InvariantViolation, OffsetOutOfRange, QuorumlogError, Unavailable
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
-from quorumlog.log.format.messages import parse_record
+from quorumlog.log.format.messages import number_repeated_headers, parse_record
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, records_in
 from quorumlog.protocol import job_headers as headers
@@ -274,16 +274,18 @@ def _schedule(pending: Pending, record: Record, timestamp_ms: int, times: Times)
         pending.flags = IS_SCHEDULED
 
 
-def with_empty_for_null(encoded: bytes) -> bytes:
+def with_headers_for_map(encoded: bytes) -> bytes:
     """A stored record for a message whose headers are a map, such as a job or a dead letter.
 
-    Protobuf omits an entry of a map that has a further field, as a null header of Kafka does.
+    Protobuf keeps one entry of a map for each name. It omits an entry that has a further field, as
+    a null header of Kafka does.
     """
-    if _IS_NULL not in encoded:
-        return encoded
     record = parse_record(encoded)
+    if len(record.headers) < 2 and _IS_NULL not in encoded:
+        return encoded
     for header in record.headers:
         header.is_null = False
+    number_repeated_headers(record)
     return record.SerializeToString()
 
 

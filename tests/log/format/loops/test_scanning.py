@@ -7,6 +7,7 @@ import pytest
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.record_pb2 import Header, Record, RecordBatch
 from quorumlog.log.format.loops import scanning
+from quorumlog.log.format.messages import headers_by_name
 from quorumlog.protocol._pb import plain_pb2 as pb
 from twins.bodies import some_body
 
@@ -19,7 +20,7 @@ def test_placed_records_are_those_of_plain_proto():
         expected = [
             pb.Record(
                 **{field.name: it for field, it in record.ListFields() if field.name != "headers"},
-                headers={header.key: header.value for header in record.headers},
+                headers=headers_by_name(record.headers),
                 partition=seed,
                 offset=offset,
                 timestamp_ms=offset + 7,
