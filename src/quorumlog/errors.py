@@ -173,13 +173,15 @@ class RecordTooLarge(InvalidArgument):
 
 class RecordIdReused(InvalidArgument):
     """The log has another record with the id of a new one. Nothing was appended. Use a new id for
-    each record or event, and retry an append unchanged."""
+    each record or event, and retry an append unchanged. ``offset`` is that of the other record, or
+    -1 after ``append_once``, which knows no offsets."""
 
     reason = "RECORD_ID_REUSED"
 
     def __init__(self, record_id: bytes, offset: int) -> None:
+        place = "" if offset < 0 else f" at offset {offset}"
         super().__init__(
-            f"the record with id {_shortened(record_id)} at offset {offset} is another one: use a "
+            f"the record with id {_shortened(record_id)}{place} is another one: use a "
             "new id for each record, and retry an append unchanged"
         )
         self.record_id = record_id
@@ -329,7 +331,7 @@ class UnknownGroup(NotFound):
 
 class TopicExists(QuorumlogError):
     """A topic with the name ``topic`` exists already. To accept that, pass ``exist_ok=True`` to
-    ``create_topic``."""
+    ``create_topic``. That still raises this error if the topic contradicts the call."""
 
     reason = "TOPIC_EXISTS"
 

@@ -9,6 +9,7 @@ from quorumlog import (
     InvalidArgument,
     OutcomeUnknown,
     RecordData,
+    RecordIdReused,
     RecordTooLarge,
     Unavailable,
     UnknownTopic,
@@ -48,14 +49,31 @@ def test_an_id_counts_in_all_partitions_until_its_window_ends() -> None:
         first = RecordData(b"1", b"key", {"h": b"x"})
         assert await one.append_once("p", {"a": first}, window_s=5) == (("a",), (), True)
         await asyncio.sleep(4)
-        again = {"b": b"2", "a": (b"another key", b"3")}
+        again = {"b": b"2", "a": RecordData(b"1", b"key", {"attempt": b"2"})}
         assert await other.append_once("p", again, window_s=5) == (("b",), ("a",), True)
         await asyncio.sleep(2)
+        again["a"] = b"another key", b"3"
         assert await other.append_once("p", again, window_s=5) == (("a",), ("b",), True)
         assert await other.append_once("p", {}, window_s=5) == ((), (), True)
         records = {each.value: each for each in await read(one)}
         assert sorted(records) == [b"1", b"2", b"3"]
         assert (records[b"1"].key, records[b"1"].headers) == (b"key", {"h": b"x"})
+
+    run(scenario)
+
+
+def test_another_record_with_a_known_id_is_refused_unless_release_0_8_has_stored_the_id() -> None:
+    async def scenario(cluster, one, other):
+        await one.append_once("p", {"a": (b"k", b"1")}, window_s=60)
+        for changed in (b"k", b"2"), (b"other", b"1"), (b"k", None), b"1":
+            with pytest.raises(RecordIdReused) as caught:
+                await other.append_once("p", {"b": b"new", "a": changed}, window_s=60)
+            assert caught.value.record_id == b"a"
+        assert [each.value for each in await read(one)] == [b"1"]
+        ids = one.table(table_of_ids("p"))
+        (entry,) = await ids.list("")
+        await ids.put(entry.key, b"", ttl_s=60)
+        assert (await other.append_once("p", {"a": b"2"}, window_s=60)).duplicates == ("a",)
 
     run(scenario)
 

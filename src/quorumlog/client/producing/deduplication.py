@@ -1,7 +1,8 @@
 """Implements ``AsyncClient.append_once``.
 
 Each topic has a table with the message ids of its window. One transaction requires that the ids of
-a batch are absent, stores them with a time to live, and appends the records.
+a batch are absent, stores them with a time to live, and appends the records. The value of an id is
+a digest of its record. Clients before release 0.9 store an empty value, which matches any record.
 """
 
 import hashlib
@@ -12,8 +13,14 @@ from quorumlog._base.runtime import checks
 from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
-from quorumlog.log.format.records import encode_record, record_data
+from quorumlog.errors import (
+    ComparisonFailed,
+    InvalidArgument,
+    NotFound,
+    RecordIdReused,
+    RecordTooLarge,
+)
+from quorumlog.log.format.records import encode_fields, encode_record, record_data
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS
@@ -23,6 +30,7 @@ from quorumlog.types import RecordData, RecordLike
 
 MAX_ID_BYTES: Final = 256
 
+_DIGEST_BYTES: Final = 8
 _BATCH_RECORDS: Final = MAX_OPERATIONS // 2
 """Each record is two writes: its id, and itself."""
 _BATCH_BYTES: Final = MAX_COMMAND_BYTES // 2
@@ -141,11 +149,12 @@ async def _append_new(
     # The number of its first Raft group tells a topic from a deleted one. Unlike the topic's id, it
     # is the same in a cluster that was restored from a backup.
     new = {f"{first_group_of(topic_id)}/{id}": id for id in batch}
+    digests = {id: _digest_of(record) for id, record in batch.items()}
     while new:
         transaction = table.transaction()._untraced()
         for key, id in new.items():
             record = batch[id]
-            transaction.if_absent(key).put(key, b"", ttl_s=window_s)
+            transaction.if_absent(key).put(key, digests[id], ttl_s=window_s)
             transaction.append(
                 topic,
                 record.value,
@@ -156,9 +165,19 @@ async def _append_new(
         try:
             return AppendedOnce(tuple(new.values()), (), (await transaction.commit()).is_delivered)
         except ComparisonFailed as error:
-            for failed in error.failed:
-                del new[failed.key]
+            refused = [failed.key for failed in error.failed]
+        # An id whose window has ended meanwhile is missing here, and is new again.
+        for key, entry in (await table.get_many(refused)).items():
+            id = new.pop(key)
+            if entry.value and entry.value != digests[id]:
+                raise RecordIdReused(id.encode(), -1)
     return AppendedOnce((), ())
+
+
+def _digest_of(record: RecordData) -> bytes:
+    """Headers and the event time do not count, because each attempt may have its own."""
+    encoded = encode_fields(record.value, record.key, None, MAX_COMMAND_BYTES)
+    return hashlib.sha256(encoded).digest()[:_DIGEST_BYTES]
 
 
 class TableOfIds(ClusterTable):
