@@ -76,7 +76,7 @@ async def test_creating_an_existing_topic_is_an_error_without_exist_ok() -> None
         await client.create_topic("t", partitions=2)
         with pytest.raises(TopicExists):
             await client.create_topic("t", partitions=2)
-        existing = await client.create_topic("t", partitions=9, exist_ok=True)
+        existing = await client.create_topic("t", partitions=1, exist_ok=True)
         assert len(existing.partitions) == 2
 
 

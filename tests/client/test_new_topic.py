@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+import quorumlog
 from quorumlog.errors import Unavailable, UnknownTopic
 from quorumlog.types import METADATA_GROUP
 from support.hooked_cluster import HookedCluster, client_of
@@ -78,3 +79,35 @@ async def test_a_layout_that_is_forgotten_as_it_arrives_is_still_used(turns) -> 
 
         cluster.intercept("GetMetadata", after=lambda address, response: forget_after(turns))
         assert await client.offset("t", 0, "latest") == 0
+
+
+@pytest.mark.parametrize(
+    "stated",
+    [
+        {"partitions": 3},
+        {"retention_ms": 1000},
+        {"retention_ms": -1},
+        {"retention_records": 5},
+        {"fsync": "always"},
+        {"cleanup": "compact"},
+        {"config": {"key_index": True}},
+        {"config": quorumlog.TopicConfig()},
+    ],
+)
+async def test_exist_ok_refuses_a_topic_that_was_created_with_other_promises(stated):
+    async with quorumlog.connect_async("memory:") as client:
+        await client.create_topic("t", 2, fsync="interval", retention_ms=5000)
+        with pytest.raises(quorumlog.TopicExists, match=r"instead of .*alter_topic"):
+            await client.create_topic("t", exist_ok=True, **stated)
+        await client.create_topic("t", exist_ok=True, retention_ms=5000, segment_bytes=1 << 20)
+
+
+async def test_exist_ok_accepts_what_an_operator_has_changed_and_a_safer_topic():
+    stated = {"partitions": 2, "fsync": "always", "retention_ms": 5000, "exist_ok": True}
+    async with quorumlog.connect_async("memory:") as client:
+        await client.create_topic("t", **stated)
+        await client.create_topic("t", fsync="interval", exist_ok=True)
+        await client.alter_topic("t", 4, fsync="interval", retention_ms=1000)
+        assert (await client.create_topic("t", **stated)).retention_ms == 1000
+        with pytest.raises(quorumlog.TopicExists, match="retention_records=-1 instead of 9"):
+            await client.create_topic("t", retention_records=9, **stated)

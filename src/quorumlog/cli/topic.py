@@ -203,15 +203,17 @@ def topic() -> None:
 @click.option(
     "--fsync",
     type=fsync_choice,
-    default="always",
-    show_default=True,
     help=(
         "always: acknowledge records when they are on the disks of a majority. interval: "
-        "when they are in its memory."
+        "when they are in its memory. [default: always]"
     ),
 )
 @setting_options
-@click.option("--if-not-exists", is_flag=True, help="Do nothing if the topic exists.")
+@click.option(
+    "--if-not-exists",
+    is_flag=True,
+    help="Do nothing if the topic exists, unless it contradicts the options.",
+)
 @client_options
 @pass_context
 def create(
@@ -220,7 +222,7 @@ def create(
     name: str,
     partitions: int,
     replicas: int | None,
-    fsync: str,
+    fsync: str | None,
     if_not_exists: bool,
     **settings: Any,
 ) -> None:
@@ -407,9 +409,10 @@ async def _describe(
 
 def _kafka_settings(described: "TopicInfo", stored: Sequence[str]) -> str:
     """Format the settings that Kafka's clients see as the topic's own, if they have given any."""
-    if not stored:
+    from quorumlog.protocol.topic_config import ALTERED, kafka_edits_between, with_kafka_edits
+
+    if all(each.startswith(ALTERED) for each in stored):
         return ""
-    from quorumlog.protocol.topic_config import kafka_edits_between, with_kafka_edits
     from quorumlog.server.kafka.settings.meaning import given_settings
 
     given = given_settings(described.config, described.replicas, with_kafka_edits({}, stored))

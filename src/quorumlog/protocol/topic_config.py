@@ -200,6 +200,36 @@ def check_topic_config(message: Any) -> None:
             )
 
 
+PROMISES: Final = (
+    "fsync",
+    *RETENTION_LIMITS,
+    "cleanup",
+    "min_compaction_lag_ms",
+    "tombstone_retention_ms",
+    "key_index",
+    "table",
+    "protected",
+)
+"""The settings that decide which records a program gets. The others only tune the storage."""
+
+_STRONGEST: Final = {"fsync": "always", "key_index": True, "protected": True}
+
+
+def contradictions(stated: Message, actual: Any) -> list[str]:
+    """Describe the promises in ``stated`` that a topic does not keep, unless they were altered
+    after its creation. Both are TopicConfig messages, and ``actual`` is that of the topic."""
+    marks = with_kafka_edits({}, actual.kafka_settings)
+    config = TopicConfig()._changed_by(actual)
+    found = []
+    for setting, wanted in stated.ListFields():
+        name = setting.name
+        if name in PROMISES and ALTERED + name not in marks:
+            value = getattr(config, name)
+            if value not in (wanted, _STRONGEST.get(name)):
+                found.append(f"{name}={value!r} instead of {wanted!r}")
+    return found
+
+
 def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
     """Raise InvalidArgument unless a topic's settings can change from ``before`` to ``after``."""
     if before.cleanup == SCAVENGE and after.cleanup != SCAVENGE:
@@ -239,6 +269,12 @@ def check_table(config: TopicConfig, partitions: int) -> None:
 # The metadata keeps their names and texts beside the TopicConfig, and knows nothing of their
 # meaning. Messages carry them as *edits*: "name=value" sets one, and "name" removes it. So a change
 # keeps the settings that it does not name.
+
+
+ALTERED: Final = "quorumlog.altered."
+"""Among these settings, this prefix and the name of a promised setting mark that it was altered
+after the topic's creation. Every release keeps unknown names there, and shows them to no client of
+Kafka."""
 
 
 def kafka_edits_between(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:

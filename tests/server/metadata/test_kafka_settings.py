@@ -26,7 +26,7 @@ async def test_they_outlast_native_changes_a_deletion_and_a_snapshot():
     async with Brokers("a") as brokers:
         await brokers.create("t", kafka_settings=["preallocate=true", "segment.ms=4"])
         await alter(brokers, kafka_settings=["preallocate", *EDITS])
-        assert (await alter(brokers, retention_ms=7)).config.kafka_settings == EDITS
+        assert (await alter(brokers, segment_bytes=1 << 20)).config.kafka_settings == EDITS
         group = brokers.group("t")
         await brokers.propose(delete_topic={"name": "t", "kept_until_ms": 10**15})
         copy = MetadataState()

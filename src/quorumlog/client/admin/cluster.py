@@ -31,7 +31,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.protocol.topic_config import TopicConfig, contradictions
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 
 T = TypeVar("T")
@@ -79,7 +79,7 @@ class AdminClient:
         name: str,
         partitions: int = 1,
         replicas: int = 0,
-        fsync: str = "always",
+        fsync: str | None = None,
         exist_ok: bool = False,
         *,
         config: Config | None = None,
@@ -96,8 +96,10 @@ class AdminClient:
             replicas: number of replicas of each partition. 0: three. In a smaller cluster, the
                 topic gets them as nodes join. Two survive no failure: see ``warnings`` of the
                 result.
-            fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
-            exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
+            fsync: ``always``, the default, or ``interval``, see :class:`TopicConfig`.
+            exist_ok: if the topic exists, return it unchanged. It still raises ``TopicExists`` if
+                the topic has fewer partitions, or was created with another retention, cleanup or
+                weaker ``fsync`` than this call states. Later changes of the topic are accepted.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
             retention_ms, retention_bytes, retention_records, segment_bytes, cleanup: these settings
                 as arguments. Newer settings are only in ``config``.
@@ -112,8 +114,7 @@ class AdminClient:
         _check_partitions(partitions)
         settings = _config_message(
             config,
-            # The value in `config` takes precedence over the default.
-            fsync=None if fsync == "always" else fsync,
+            fsync=fsync,
             retention_ms=retention_ms,
             retention_bytes=retention_bytes,
             retention_records=retention_records,
@@ -136,14 +137,19 @@ class AdminClient:
                     doubt,
                 )
             except TopicExists:
-                existing = await self.describe_topic(name)
+                described = await self._describe_topic(name)
+                existing = topic_info(described)
                 # If the response to an earlier attempt was lost, that attempt may have created it.
                 is_as_requested = (
                     TopicConfig._of_new_topic(settings) == existing.config
                     and len(existing.partitions) == partitions
                     and replicas in (0, existing.replicas)
                 )
-                if exist_ok or (doubt.exists and is_as_requested):
+                if doubt.exists and is_as_requested:
+                    return existing
+                if exist_ok:
+                    doubt.resolve()
+                    _check_as_stated(described, partitions, settings)
                     return existing
                 if doubt.exists:
                     doubt.resolve()  # an attempt has no effect while the topic exists
@@ -648,6 +654,20 @@ def _logging_warnings(topic: pb.Topic) -> TopicInfo:
     for warning in topic.warnings:
         _log.warning("topic_at_risk", topic=topic.name, hint=warning)
     return topic_info(topic)
+
+
+def _check_as_stated(topic: pb.Topic, partitions: int, settings: pb.TopicConfig) -> None:
+    """Raise TopicExists if the topic contradicts a call. An operator may have added partitions."""
+    found = contradictions(settings, topic.config)
+    if len(topic.partitions) < partitions:
+        found.insert(0, f"partitions={len(topic.partitions)} instead of {partitions}")
+    if found:
+        error = TopicExists(topic.name)
+        error.args = (
+            f"{error}, with {', '.join(found)}: state the topic's values, or change them with "
+            "`quorumlog topic alter` or `alter_topic`",
+        )
+        raise error from None
 
 
 def _config_message(config: Config | None, **given: int | str | None) -> pb.TopicConfig:

@@ -29,7 +29,7 @@ from quorumlog._base.runtime.tasks import gather
 from quorumlog.errors import CodecUnavailable, InvalidArgument, NotFound, Unavailable
 from quorumlog.log.format.libraries import NAMES, is_available
 from quorumlog.protocol.names import LOCKS_TABLE
-from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.protocol.topic_config import ALTERED, PROMISES, TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
 from quorumlog.server.admin.metadata_commands import apply_command
@@ -47,7 +47,7 @@ from quorumlog.server.metadata.deleted import (
     purge_command,
 )
 from quorumlog.server.metadata.growth import DEFAULT_REPLICAS
-from quorumlog.server.metadata.levels import LEVEL_0_3
+from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.server.metadata.model import MembershipStatus, NodeInfo, Topic
 from quorumlog.server.metadata.placement import resized, within_reach
 from quorumlog.types import NodeId
@@ -162,6 +162,9 @@ class TopicAdmin:
         # This check also applies with `force`: a table cannot load records that are not rows.
         if config.table:
             topic_id = await self._guard.check_becomes_table(name, topic_id)
+        if self._broker.metadata.has_level(LEVEL_0_4):
+            # A program that states the earlier values in `create_topic` must still start.
+            config.kafka_settings.extend(f"{ALTERED}{it}=" for it in PROMISES if it in settings)
         alive = self._broker.alive_nodes()
         candidates = _Candidates(alive)
         usable = await self._nodes_for_altered(name, config, alive, partitions, replicas)

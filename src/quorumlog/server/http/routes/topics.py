@@ -60,7 +60,9 @@ _DELETION: Final = extended(
 )
 _DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
-_IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
+_IF_NOT_EXISTS: Final = flag(
+    "if_not_exists", "If the topic exists, return it unchanged, unless it contradicts the body."
+)
 _USAGE: Final = flag(
     "usage", "Ask all nodes for the leaders, sizes and `rates`, for two seconds at most."
 )
