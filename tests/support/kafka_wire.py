@@ -229,6 +229,7 @@ async def session_of(brokers, name="a"):
         transactions=services.transactions,
     )
     node.tenants = services.tenants
+    node.key_placement.applies_to = lambda topic: False  # its samples need a native client
     responses = asyncio.StreamReader()
     transport = MemoryTransport(responses.feed_data)
 

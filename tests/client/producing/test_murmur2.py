@@ -40,5 +40,7 @@ async def test_single_and_bulk_sends_use_the_partitioner() -> None:
 @simulated
 async def test_an_unknown_partitioner_is_refused() -> None:
     async with client_of(HookedCluster()) as client:
-        with pytest.raises(InvalidArgument, match="must be crc32c or murmur2, not 'fnv'"):
+        with pytest.raises(
+            InvalidArgument, match="must be crc32c, murmur2, crc32 or None, not 'fnv'"
+        ):
             client.producer("t", partitioner="fnv")

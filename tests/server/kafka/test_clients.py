@@ -9,7 +9,7 @@ import confluent_kafka
 import kafka
 import pytest
 
-from quorumlog import Client, Rule
+from quorumlog import Client, Reject, Rule, partition_of_key
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 
@@ -184,3 +184,82 @@ def test_records_are_stored_once_at_their_offsets_while_leaders_are_killed():
         acknowledged = {it.offset(): it.value() for _, it in reports if it.offset() is not None}
         assert acknowledged.items() <= dict(enumerate(values)).items()
         assert read == [it.value for it in stored(cluster, "t")] == values
+
+
+def sent_by_librdkafka(cluster, topic, records, settings=None, partition=-1):
+    """Return the errors of the records."""
+    errors = []
+    producer = confluent_kafka.Producer(cluster_settings(cluster) | (settings or {}))
+    for key, value in records:
+        chosen = partition(key) if callable(partition) else partition
+        producer.produce(topic, value, key, chosen, lambda error, _: errors.append(error))
+    assert producer.flush(120) == 0
+    return [error for error in errors if error]
+
+
+def cluster_settings(cluster):
+    return {"bootstrap.servers": cluster.kafka_servers}
+
+
+def partitions_by_key(cluster, topic):
+    found = {}
+    for record in stored(cluster, topic):
+        found.setdefault(record.key, set()).add(record.partition)
+    return found
+
+
+@pytest.mark.parametrize("count", [3, 100])
+def test_tombstones_that_would_miss_the_keys_of_a_native_producer_are_refused(cluster, count):
+    topic, keys = f"native-{count}", [b"key-%d" % number for number in range(count)]
+    with cluster.client() as client:
+        client.create_topic(topic, 3, cleanup="compact")
+        client.producer(topic).send_many((key, b"v") for key in keys)
+    tombstones = [(key, None) for key in keys]
+    errors = sent_by_librdkafka(cluster, topic, tombstones)
+    assert {error.code() for error in errors} == {confluent_kafka.KafkaError.INVALID_RECORD}
+    assert not sent_by_librdkafka(
+        cluster, topic, tombstones, partition=lambda key: partition_of_key(key, 3)
+    )
+    assert partitions_by_key(cluster, topic) == {key: {partition_of_key(key, 3)} for key in keys}
+
+
+@pytest.mark.parametrize("partitioner", ["consistent_random", "murmur2_random"])
+def test_a_native_producer_follows_the_keys_of_a_kafka_producer(cluster, partitioner):
+    keys = [b"key-%d" % number for number in range(100)]
+    with cluster.client() as client:
+        client.create_topic(partitioner, 3, cleanup="compact")
+        records, settings = [(key, b"v") for key in keys], {"partitioner": partitioner}
+        assert not sent_by_librdkafka(cluster, partitioner, records, settings)
+        client.producer(partitioner).send_many((key, None) for key in keys)
+        assert not sent_by_librdkafka(cluster, partitioner, records, settings)
+    assert [len(each) for each in partitions_by_key(cluster, partitioner).values()] == [1] * 100
+
+
+def test_explicit_and_added_partitions_of_a_compacted_topic_are_accepted(cluster):
+    records = [(b"key-%d" % number, b"v") for number in range(50)]
+    with cluster.client() as client:
+        for topic in "explicit", "grown":
+            client.create_topic(topic, 3, cleanup="compact")
+        client.producer("grown").send_many(records)
+        client.alter_topic("grown", 5, force=True)
+    assert not sent_by_librdkafka(cluster, "grown", records)
+    for partition in range(3):
+        assert not sent_by_librdkafka(cluster, "explicit", records, partition=partition)
+
+
+def test_native_readers_and_dead_letters_get_all_values_of_a_repeated_header(cluster):
+    def reject(record):
+        raise Reject("no")
+
+    with cluster.client() as client:
+        client.create_topic("repeated")
+        producer = confluent_kafka.Producer(cluster_settings(cluster))
+        headers = [("via", b"a"), ("via#2", b"own"), ("via", b"b"), ("via", b"c")]
+        producer.produce("repeated", b"v", headers=headers)
+        assert producer.flush(120) == 0
+        expected = {"via": b"c", "via#2": b"own", "via#1": b"a", "via#2#": b"b"}
+        with client.consumer("repeated", follow=False) as consumer:
+            consumer.work(reject, dead_letter_topic="repeated-dead")
+    assert [each.headers for each in stored(cluster, "repeated")] == [expected]
+    (letter,) = stored(cluster, "repeated-dead")
+    assert expected.items() <= letter.headers.items()

@@ -98,6 +98,8 @@ class KafkaPort(Sessions):
             tenants=services.tenants,
             transactions=services.transactions,
         )
+        # The simulated producers have no partitioner: each key goes to any partition.
+        kafka.key_placement.applies_to = lambda topic: False
         super().__init__(world.loop, process, kafka)
         services.methods[METHOD] = self
 

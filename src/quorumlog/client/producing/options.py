@@ -38,7 +38,8 @@ class ProducerOptions(Generic[V]):
             record.
         topic_id: write only to the topic with this id.
         codec: encodes values. None: values are bytes.
-        partitioner: the hash of keys, ``crc32c`` or ``murmur2``.
+        partitioner: the hash of keys, ``crc32c``, ``murmur2`` or ``crc32``. None: ``crc32c``, or
+            the one that has placed the keys of a compacted topic.
     """
 
     batch_bytes: int = DEFAULT_BATCH_BYTES
@@ -49,7 +50,7 @@ class ProducerOptions(Generic[V]):
     fencing_token: int | None = None
     topic_id: str | None = None
     codec: Codec[V] | None = None
-    partitioner: str = "crc32c"
+    partitioner: str | None = None
 
     def __post_init__(self) -> None:
         if not 1 <= self.batch_bytes <= MAX_BATCH_BYTES:
@@ -67,9 +68,9 @@ class ProducerOptions(Generic[V]):
             )
         if self.fencing_token is not None:
             checked_token(self.fencing_token)
-        if not isinstance(self.partitioner, str) or self.partitioner not in PARTITIONERS:
+        if self.partitioner not in (None, *PARTITIONERS):
             raise InvalidArgument(
-                f"partitioner must be {' or '.join(PARTITIONERS)}, not {self.partitioner!r}"
+                f"partitioner must be {', '.join(PARTITIONERS)} or None, not {self.partitioner!r}"
             )
         check_level(self.compression_level)
         if self.compression is not None:

@@ -14,7 +14,12 @@ from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.producing.encoding import key_of
 from quorumlog.client.producing.options import ProducerOptions
-from quorumlog.client.producing.partitioner import PARTITIONERS, StickyPartitioner
+from quorumlog.client.producing.partitioner import (
+    NATIVE,
+    PARTITIONERS,
+    StickyPartitioner,
+    sample_keys,
+)
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError
@@ -56,7 +61,9 @@ class Placement:
         self.is_stale = False
         self.bound_to = parse_topic_id(options.topic_id)
         self.usual_batch: ProducerBatch | None = None
-        self.partition_of_key = PARTITIONERS[options.partitioner]
+        self.partition_of_key = PARTITIONERS[options.partitioner or NATIVE]
+        self._has_partitioner = options.partitioner is not None
+        self._sampling = asyncio.Lock()
         self.sticky = StickyPartitioner(rng)
         self._is_confirmed = False
         """Whether a node has confirmed the number of partitions since the timer was set."""
@@ -66,10 +73,13 @@ class Placement:
     async def prepare(self, partition: int | None, *, has_key: bool) -> None:
         """Get a layout that is fresh enough for a record, and check that ``partition`` exists."""
         if self.layout is None:
-            self._confirm(
-                self._routes.recent_layout(self._topic, LAYOUT_AGE_S)
-                or await self._leader_calls.identify(self._topic, self._options.delivery_timeout_s)
-            )
+            layout = self._routes.recent_layout(self._topic, LAYOUT_AGE_S)
+            if layout is None:
+                timeout_s = self._options.delivery_timeout_s
+                layout = await self._leader_calls.identify(self._topic, timeout_s)
+            if layout.partitions > 1 and self._routes.may_follow_keys(self._topic):
+                await self._follow_keys(layout.partitions)
+            self._confirm(layout)
         elif self.is_stale and partition is None:
             if has_key:
                 await self._refresh()
@@ -142,6 +152,17 @@ class Placement:
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
+
+    async def _follow_keys(self, partition_count: int) -> None:
+        """Use the partitioner of the topic's keys, unless the program has chosen one."""
+        from quorumlog.client.consuming.fetch_calls import FetchCalls
+
+        async with self._sampling:
+            if not self._has_partitioner:
+                calls = FetchCalls(self._leader_calls, self._options.delivery_timeout_s, None)
+                sample = await sample_keys(calls, self._topic, partition_count)
+                self.partition_of_key = PARTITIONERS[sample.partitioner()]
+                self._has_partitioner = True
 
     async def _refresh(self) -> None:
         """Ask the cluster for the number of partitions."""

@@ -38,6 +38,7 @@ from quorumlog.errors import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, elected_leaders
 from quorumlog.protocol.releases import release_of
+from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
     TopicId,
@@ -94,6 +95,7 @@ class _Topic:
     id: TopicId
     partitions: list[_Partition]
     learned_s: float
+    may_follow_keys: bool
 
 
 class Routes:
@@ -125,6 +127,10 @@ class Routes:
         """
         known = self._topics.get(topic) or await self._refreshed(topic)
         return TopicLayout(known.id, len(known.partitions))
+
+    def may_follow_keys(self, topic: str) -> bool:
+        """Whether the cached topic is compacted, and has no key index, which needs CRC-32C."""
+        return topic in self._topics and self._topics[topic].may_follow_keys
 
     def recent_layout(self, topic: str, max_age_s: float) -> TopicLayout | None:
         """Return the cached layout if it is at most ``max_age_s`` old, otherwise None."""
@@ -364,7 +370,8 @@ class Routes:
                 if item.term < old.term and old.leader in new.replicas:
                     new.leader, new.term = old.leader, old.term
             partitions += known.partitions[len(partitions) :]
-        self._topics[message.name] = _Topic(topic_id, partitions, client_time_s())
+        may_follow_keys = message.config.cleanup == COMPACT and not message.config.key_index
+        self._topics[message.name] = _Topic(topic_id, partitions, client_time_s(), may_follow_keys)
         self._newest[message.name] = topic_id
         return True
 

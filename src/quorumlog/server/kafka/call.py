@@ -43,6 +43,7 @@ from quorumlog.server.kafka.cluster import Cluster
 from quorumlog.server.kafka.errors import Refusal, code_of, lost_login_in
 from quorumlog.server.kafka.fetch_session import FetchSession, FetchSessions
 from quorumlog.server.kafka.groups.coordinator import Coordinator
+from quorumlog.server.kafka.key_placement import KeyPlacement
 from quorumlog.server.kafka.largest_time import LargestTimes
 from quorumlog.server.kafka.request_memory import Hold, RequestMemory
 from quorumlog.server.kafka.scram import Login
@@ -94,6 +95,7 @@ class KafkaNode:
         intake: limits the bytes of the requests that arrive at a time, with the stream port.
         groups: the coordinator of the consumer groups whose tables this node leads.
         topic_rules: how each topic checks and stores batches.
+        key_placement: keeps the records of a key in one partition.
     """
 
     whole_broker: InitVar[Broker]
@@ -118,6 +120,7 @@ class KafkaNode:
     request_memory: RequestMemory = field(init=False)
     groups: Coordinator = field(init=False)
     topic_rules: TopicRules = field(init=False)
+    key_placement: KeyPlacement = field(init=False)
 
     def __post_init__(self, whole_broker: Broker) -> None:
         self.broker = self.reads = self.writes = whole_broker
@@ -128,6 +131,9 @@ class KafkaNode:
             self.broker, self.tables, lambda: self.clients(own, CALL_TIMEOUT_S)
         )
         self.topic_rules = TopicRules(self.broker)
+        self.key_placement = KeyPlacement(
+            self.broker.known_metadata, lambda: self.clients(own, CALL_TIMEOUT_S)
+        )
 
     async def in_steps(self, steps: "Generator[None, None, T]", work: Work) -> T:
         """Return the result of ``steps``, and let urgent work run where it yields."""

@@ -128,6 +128,8 @@ class _Produce(Later):
             draft = await node.in_steps(steps, Work.BULK_WRITE)
             if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
                 call.check(*denials.of_batches(topic, [draft], call.checked.allows))
+            if node.key_placement.applies_to(topic):
+                await node.key_placement.check(topic, data.index, draft)
             confirm = self._confirm() if draft.flags else None
             appender = call.peer.appender
             outcome = await appender.append(topic, data.index, draft, self._may_wait, confirm)
