@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._base.runtime.tasks import gather
+from quorumlog._base.scalars import known_ms
 from quorumlog.api.reading.plain_records import PlainEncoder, PlainRecords
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.errors import (
@@ -228,7 +229,7 @@ class RecordsService:
                 record.key if record.HasField("key") else None,
                 record.headers,
                 limit_bytes,
-                record.event_time_ms if record.HasField("event_time_ms") else None,
+                known_ms(record.event_time_ms) if record.HasField("event_time_ms") else None,
             )
             encoded.setdefault(partition, []).append(data)
             if at % _RECORDS_PER_STEP == _RECORDS_PER_STEP - 1:

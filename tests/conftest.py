@@ -137,3 +137,11 @@ def pytest_collection() -> Generator[None, Any, Any]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_unconfigure() -> None:
+    """Tests abandon producers as crashes do, which must not decide how this process exits."""
+    if unclosed := sys.modules.get("quorumlog.client.producing.unclosed"):
+        unclosed._submitters_of(os.getpid()).clear()
+        gc.collect()
+        unclosed._with_losses.clear()

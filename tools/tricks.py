@@ -31,7 +31,7 @@ _EAGER: Final = "asyncio to start a task (see runtime/tasks.py)"
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {
         "_base/signal_handlers.py": _SIGNALS,
-        "_base/program_warnings.py": "a warning names the program's line, and its own arguments",
+        "_base/program_warnings.py": "a warning names the program's line",
         "server/node/loop_watch.py": "logs where a node's event loop is blocked",
         "tracing/spans.py": "formats a traceback without source lines and messages",
     },

@@ -10,7 +10,7 @@ Event times need not increase with the offsets.
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
-from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms
+from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms, known_ms
 from quorumlog.errors import InvalidArgument
 
 MAX_CONTAINS_BYTES: Final = 1024
@@ -75,6 +75,7 @@ class ReadFilter(NamedTuple):
             return None
         # ListFields leaves out the fields that are not set, which then become None.
         given = {field.name: value for field, value in request.filter.ListFields()}
+        given |= {name: known_ms(given[name]) for name in given.keys() & {"since_ms", "before_ms"}}
         return ReadFilter.of(*map(given.get, ReadFilter._fields))
 
     @property

@@ -8,7 +8,7 @@ from functools import cache, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
-from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms
+from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms, known_ms
 from quorumlog.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -201,7 +201,7 @@ def with_event_time(record: _R, time_ms: int | None) -> _R:
 
 def given_time_ms(record: tuple[Any, ...]) -> int | None:
     """The event time of a record that was read, or None if its producer gave none."""
-    return record.event_time_ms if isinstance(record, _Timed) else None
+    return known_ms(record.event_time_ms) if isinstance(record, _Timed) else None
 
 
 def subclassable(kind: _C) -> _C:
@@ -275,7 +275,8 @@ class RecordData(Generic[V_co]):
     def __reduce__(self) -> tuple[Any, ...]:
         # The headers may be the read-only view of a record that was read.
         headers = None if self.headers is None else dict(self.headers)
-        timestamp = self.timestamp
+        # As a number, a time in early 1970 would be refused.
+        timestamp = None if self.timestamp is None else datetime_of(self.timestamp)
         create = RecordData if timestamp is None else partial(RecordData, timestamp=timestamp)
         return create, (self.value, self.key, headers)
 

@@ -1,5 +1,7 @@
-"""Arguments that are accepted but hardly meant get a warning, and refused values their remedy."""
+"""Arguments that can hardly be meant are refused, and refused values get their remedy."""
 
+import pickle
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -21,14 +23,14 @@ CALLS = [
 ]
 
 
-def check_one_warning_here(recwarn):
-    assert [(each.category, each.filename) for each in recwarn] == [(RuntimeWarning, __file__)]
-    recwarn.clear()
+MISREAD = "looks like seconds|must be a list of records"
+EARLY = datetime.fromtimestamp(SECONDS / 1000, UTC)
 
 
-def test_the_synchronous_client_warns_at_the_line_of_the_program(recwarn):
+def test_the_synchronous_client_refuses_them_and_stores_nothing():
     others = [
         lambda client: RecordData(b"x", timestamp=SECONDS),
+        lambda client: RecordData(b"x", timestamp=500_000_000),
         lambda client: NewEvent(type="A", data={}, timestamp=SECONDS),
         lambda client: client.consumer("t", since=SECONDS),
         lambda client: client.table("a").transaction().append("t", b"x", timestamp=SECONDS),
@@ -37,33 +39,55 @@ def test_the_synchronous_client_warns_at_the_line_of_the_program(recwarn):
         client.create_topic("t", config={"key_index": True})
         client.create_topic("empty")
         for call in CALLS + others:
-            call(client)
-            check_one_warning_here(recwarn)
+            with pytest.raises(InvalidArgument, match=MISREAD):
+                call(client)
+        assert client.offset("t", 0, "latest") == client.offset("empty", 0, "latest") == 0
 
 
 @pytest.mark.parametrize("call", CALLS)
-async def test_the_asyncio_client_warns_at_the_line_of_the_program(call, recwarn):
+async def test_the_asyncio_client_refuses_them(call):
     async with quorumlog.connect_async("memory:") as client:
         await client.create_topic("t", config={"key_index": True})
         await client.create_topic("empty")
-        await call(client)
-    check_one_warning_here(recwarn)
+        with pytest.raises(InvalidArgument, match=MISREAD):
+            await call(client)
 
 
-def test_an_embedded_log_warns(tmp_path, recwarn):
-    with quorumlog.open(tmp_path / "log") as log:
-        log.append(b"x", timestamp=SECONDS)
-        check_one_warning_here(recwarn)
-        log.append_batch({b"key": b"value"})
-        check_one_warning_here(recwarn)
+@pytest.mark.parametrize("codec", [None, JSON])
+def test_an_embedded_log_refuses_them(tmp_path, codec):
+    with quorumlog.open(tmp_path / "log", codec=codec) as log:
+        with pytest.raises(InvalidArgument, match="looks like seconds"):
+            log.append(None, timestamp=SECONDS)
+        with pytest.raises(InvalidArgument, match="only its keys"):
+            log.append_batch({b"key": b"value"})
+        assert list(log.read()) == []
 
 
-async def test_a_datetime_in_1970_is_no_mistake(recwarn):
-    time = datetime.fromtimestamp(SECONDS / 1000, UTC)
-    async with quorumlog.connect_async("memory:") as client:
-        await client.create_topic("t")
-        await client.producer("t").send_many([RecordData(b"x", timestamp=time)])
-    assert not recwarn
+@pytest.mark.long
+def test_a_data_frame_is_no_list_of_records():
+    import pandas as pd
+
+    with quorumlog.connect("memory:") as client, pytest.raises(InvalidArgument, match="columns"):
+        client.producer("t", codec=JSON).send_many(pd.DataFrame({"a": [1]}))
+
+
+def test_a_datetime_in_early_1970_is_stored_found_and_copied():
+    def reject(record):
+        raise quorumlog.Reject("no")
+
+    record = pickle.loads(pickle.dumps(replace(RecordData(b"x", b"k", timestamp=EARLY))))
+    with quorumlog.connect("memory:") as client:
+        client.create_topic("t", config={"key_index": True})
+        client.producer("t").send_many([record])
+        client.append_keyed("t", [record])
+        client.append_once("t", {"id": record}, window_s=600)
+        with client.consumer("t", since=EARLY, follow=False) as consumer:
+            consumer.work(reject, dead_letter_topic="dead")
+        with client.consumer("dead", follow=False) as consumer:
+            assert [each.event_time for each in consumer] == [EARLY] * 3
+        store = client.event_store("events")
+        store.append("s", NewEvent({}, "A", timestamp=EARLY))
+        assert [each.event_time for each in store.read("s", since=EARLY)] == [EARLY]
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ async def test_a_service_without_a_cluster_ends_in_time(cluster, client, kind, f
         report = pytest.raises(OutcomeUnknown, match="1 record for topic 'out'")
         with suppress(QuorumlogError) if each is reader else report:
             await each.close()
-    with pytest.warns(RuntimeWarning, match="1 record for topic 'out' may be lost"):
+    with pytest.raises(OutcomeUnknown, match="1 record for topic 'out' may be lost"):
         await own.close()
     assert cluster.loop.time() - stopped_s[0] < 29
 

@@ -5,9 +5,7 @@ them. Of the program's frame it reads the module, file and line, as ``warnings``
 result misplaces or omits a warning, and changes no data.
 """
 
-import inspect
 import sys
-import threading
 import warnings
 from types import FrameType
 
@@ -38,23 +36,6 @@ def warn_of_clear_text(directory: str, remedy: str) -> None:
 def warn_of_argument(message: str) -> None:
     _, level = _entry()
     warnings.warn(message, RuntimeWarning, stacklevel=level + 1)
-
-
-def is_argument(name: str, value: int) -> bool:
-    """Whether the program has passed ``value`` as ``name`` in its present call. Otherwise the
-    library has computed it, has read it, or has checked it before.
-
-    This reads the arguments of the library's outermost call. The library passes stored times to the
-    same public classes and methods as the program, and those times must cause no warning.
-    """
-    entry, _ = _entry()
-    is_own_thread = threading.current_thread().name.startswith("quorumlog")
-    if is_own_thread and _module_of(entry.f_back or entry).startswith("asyncio."):
-        return False  # the synchronous call has checked it
-    arguments = inspect.getargvalues(entry)
-    if name in arguments.args:
-        return bool(arguments.locals[name] == value)
-    return bool(arguments.keywords and arguments.locals[arguments.keywords].get(name) == value)
 
 
 def _entry() -> tuple[FrameType, int]:

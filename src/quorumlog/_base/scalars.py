@@ -21,9 +21,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 MIN_TIME_MS: Final = (datetime.min.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
 MAX_TIME_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
-_FIRST_SECONDS: Final = 10**9
-_END_SECONDS: Final = 2**32
-"""As seconds, these are the years 2001 to 2106. As milliseconds, they are 38 days in 1970."""
+_FIRST_SECONDS: Final = 10**8
+_END_SECONDS: Final = 10**10
+"""As seconds, these are the years 1973 to 2286. As milliseconds, they are January to April 1970."""
 _ISO: Final = (
     r"(?a)\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)"
     r"(?:[Tt _]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+][\d:]+)?)?"
@@ -130,14 +130,29 @@ def time_in_ms(time: int | datetime) -> int:
     return max(0, round(time.timestamp() * 1000))
 
 
+class _Milliseconds(int):
+    """A time in early 1970 whose unit is known, although it looks like seconds."""
+
+    __slots__ = ()
+
+
+def known_ms(time_ms: int) -> int:
+    """Mark a time that was stored, or was computed from a date, so that it can be passed on to
+    :func:`event_time_in_ms`."""
+    return _Milliseconds(time_ms) if _FIRST_SECONDS <= time_ms < _END_SECONDS else time_ms
+
+
 def event_time_in_ms(time: int | datetime, name: str = "timestamp") -> int:
-    """An event time as milliseconds since 1970, rounded down. It is negative before 1970.
+    """An event time as milliseconds since 1970, rounded down. It is negative before 1970. This
+    function accepts its own results.
 
     Raises:
-        InvalidArgument: it is neither a whole number nor a datetime with a time zone, or is outside
-            the years 1 to 9999. The message calls it ``name``.
+        InvalidArgument: it is neither a whole number nor a datetime with a time zone, is outside
+            the years 1 to 9999, or is a number of seconds. The message calls it ``name``.
     """
     if type(time) is not int:
+        if type(time) is _Milliseconds:
+            return time
         time = time if isinstance(time, datetime) else argument(time)
         # The NaT of pandas is a datetime that is not equal to itself.
         if isinstance(time, datetime) and time == time:
@@ -146,7 +161,7 @@ def event_time_in_ms(time: int | datetime, name: str = "timestamp") -> int:
                     f"{name} must have a time zone, but {time.isoformat()} has none: add tzinfo"
                 )
             # The subtraction of pandas takes many times as long.
-            time = datetime.__sub__(time, _EPOCH) // _MILLISECOND
+            time = known_ms(datetime.__sub__(time, _EPOCH) // _MILLISECOND)
         elif type(time) is not int:
             raise InvalidArgument(
                 f"{name} must be a datetime or a whole number of milliseconds since 1970, "
@@ -156,22 +171,12 @@ def event_time_in_ms(time: int | datetime, name: str = "timestamp") -> int:
         raise InvalidArgument(
             f"{name} must be within the years 1 to 9999, not {time} milliseconds since 1970"
         )
-    if time < _END_SECONDS:
-        warn_of_seconds(time, name)
+    if time < _END_SECONDS and time >= _FIRST_SECONDS and type(time) is int:
+        raise InvalidArgument(
+            f"{name} counts milliseconds, but {time} looks like seconds: multiply it by 1000. "
+            f"If you mean {datetime_of(time):%Y-%m-%d}, pass a datetime"
+        )
     return time
-
-
-def warn_of_seconds(time: object, name: str = "timestamp") -> None:
-    """Warn if the program seems to have passed seconds since 1970 as its argument ``name``."""
-    number = builtin(time)
-    if type(number) is int and _FIRST_SECONDS <= number < _END_SECONDS:
-        from quorumlog._base.program_warnings import is_argument, warn_of_argument
-
-        if is_argument(name, number):
-            warn_of_argument(
-                f"`{name}` looks like seconds, but counts milliseconds, so this is a time in 1970: "
-                "pass a datetime, or int(seconds * 1000)"
-            )
 
 
 def datetime_of(time_ms: int) -> datetime:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 from quorumlog._base import lazy
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime import checks
+from quorumlog._base.runtime.program_end import is_failure
 from quorumlog._base.runtime.system import PathArgument, SystemClock
 from quorumlog._base.scalars import as_bytes
 from quorumlog.client.arguments import checked_auto_commit, checks_arguments, start_message
@@ -172,21 +173,30 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self.close()
+        await self._close_and_report(has_failed=is_failure(error))
 
     async def close(self) -> None:
         """Deliver the records of open producers, and close everything. Can be called again.
 
-        The records get 5 s, even if this call is interrupted once. A ``RuntimeWarning`` says how
-        many were not delivered. Other calls that are in progress raise ``Closed``.
-        """
-        handled = sys.exception()  # now: a coroutine that a timeout has woken does not see it
-        try:
-            await self._close()
-        finally:
-            self._warn_of_losses(may_raise=handled is None and sys.exception() is None)
+        The records get the ``delivery_timeout_s`` of their producers. During an exception, or if
+        this call is interrupted, they get 5 s, and a ``RuntimeWarning`` says how many were not
+        delivered. Other calls that are in progress raise ``Closed``.
 
-    async def _close(self) -> None:
+        Raises:
+            OutcomeUnknown: records are missing whose errors no call, future or callback has passed
+                on. The client is closed nevertheless.
+        """
+        await self._close_and_report(has_failed=is_failure(sys.exception()))
+
+    async def _close_and_report(self, *, has_failed: bool) -> None:
+        try:
+            await self._close(is_patient=not has_failed)
+        except BaseException:
+            self._report_losses(has_failed=True)
+            raise
+        self._report_losses(has_failed=has_failed)
+
+    async def _close(self, *, is_patient: bool = False) -> None:
         self._release_connector()
         if self._nodes.affinity.is_unusable:
             # The connections belong to another process, or to a closed event loop.
@@ -194,7 +204,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             return
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         try:
-            await self._close_producers()  # first, because members commit as they leave
+            # First, because members commit as they leave.
+            await self._close_producers(is_patient=is_patient)
         finally:
             for consumer in list(self._consumers):
                 await consumer._close()
@@ -203,8 +214,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     async def _close_dropped(self) -> None:
         """Close a client that the program cannot use any more. Its records are still delivered."""
         if self._producers:
+            from quorumlog.client.producing.unclosed import report_at_exit
+
             await self._outputs.settled()
-        await self.close()
+            # Before the close, during which the program may end.
+            for producer in self._producers:
+                report_at_exit(producer.take_loss_report("the client was dropped"))
+        await self._close_and_report(has_failed=True)
 
     async def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
         """Copy the data of ``file:`` or ``memory:`` into the new directory ``path``.
@@ -289,7 +305,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-        partitioner: str = "crc32c",
+        partitioner: str | None = None,
     ) -> "lazy.Producer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
@@ -308,8 +324,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             fencing_token: token of the lock under which this producer writes.
             topic_id: write only to the topic with this id.
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            partitioner: the hash that assigns keys to partitions: ``crc32c``, or ``murmur2`` as in
-                Kafka's Java client. All other calls that take a key use ``crc32c``.
+            partitioner: the hash that assigns keys to partitions: ``crc32c``, ``murmur2`` as in
+                Kafka's Java client, or ``crc32`` as in librdkafka. None: ``crc32c``, or the hash
+                that has placed the keys of a compacted topic. Other calls with a key use
+                ``crc32c``.
 
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
@@ -439,6 +457,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         Raises:
             UnknownTopic, RecordTooLarge, InvalidArgument.
+            RecordIdReused: the topic has had an id with another key or value.
             TableFull: the topic has too many ids in their window.
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
         """

@@ -18,7 +18,7 @@ from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._shared.handlers.strays import Strays
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import OutcomeUnknown, QuorumlogError
 
 T = TypeVar("T")
 
@@ -34,7 +34,14 @@ class OpenProducer(Protocol):
 
     def send_now(self) -> "list[asyncio.Future[None]]": ...
 
+    @property
+    def delivery_timeout_s(self) -> float: ...
+
+    def has_unawaited(self) -> bool: ...
+
     def refuse(self) -> None: ...
+
+    def take_loss_report(self, moment: str) -> str | None: ...
 
     def give_up(self, moment: str) -> None: ...
 
@@ -216,7 +223,7 @@ class OutputBarrier(ClientLosses):
         self.feeds: dict[Feed, None] = {}
         """Those that read a consumer. Any thread may add one."""
         self.reports: deque[str] = deque()
-        """What closed producers have not delivered, until :meth:`warn_of_losses`."""
+        """What closed producers have not delivered, until it is raised or warned of."""
         self._close_deadline_s: float | None = None
 
     async def settled(self) -> None:
@@ -242,11 +249,27 @@ class OutputBarrier(ClientLosses):
             async with asyncio.timeout_at(self._close_deadline_s), self.shutdown.limit():
                 await self.settled()
 
-    def warn_of_losses(self, *, may_raise: bool) -> None:
-        """Call this in the thread of the program, so that the warnings point at its line."""
+    async def deliver_all(self) -> None:
+        """As :meth:`deliver_last`, and then wait until the delivery timeouts of the records. A call
+        such as ``send`` reports its own record, so that alone does not prolong the wait."""
+        await self.deliver_last()
+        unawaited = [each for each in list(self.producers) if each.has_unawaited()]
+        if pending := [each for producer in unawaited for each in producer.send_now()]:
+            with suppress(TimeoutError):
+                async with self.shutdown.limit():
+                    await asyncio.wait(pending)
+
+    def report_losses(self, *, has_failed: bool) -> None:
+        """Raise OutcomeUnknown for missing records. If the program ``has_failed``, warn instead, so
+        that its exception stays. Call this in its thread, so that a warning points at its line."""
+        reports = []
         with suppress(IndexError):
             while True:
-                warn_of_loss(self.reports.popleft(), may_raise=may_raise)
+                reports.append(self.reports.popleft())
+        if report := "; ".join(reports):
+            if not has_failed:
+                raise OutcomeUnknown(report)
+            warn_of_loss(report, may_raise=False)
 
 
 class ConsumerOutputs:

@@ -217,12 +217,13 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     async def _topic_config(self, topic: str) -> TopicConfig:
         return topic_info(await self._describe_topic(topic, brief=True)).config
 
-    async def _close_producers(self) -> None:
-        """Deliver their records within ``LAST_DELIVERY_S``, and note what remains."""
+    async def _close_producers(self, *, is_patient: bool = False) -> None:
+        """Deliver their records, and note what remains. They get ``LAST_DELIVERY_S``, or with
+        ``is_patient`` their delivery timeouts."""
         if not self._producers:
             return
         try:
-            await self._outputs.deliver_last()
+            await (self._outputs.deliver_all() if is_patient else self._outputs.deliver_last())
         except asyncio.CancelledError:
             # Nothing could deliver them later, so only a second cancellation gives them up.
             await self._outputs.deliver_last()
@@ -231,9 +232,9 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             for producer in self._producers:
                 producer.give_up("the client was closed")
 
-    def _warn_of_losses(self, *, may_raise: bool) -> None:
+    def _report_losses(self, *, has_failed: bool) -> None:
         if "_outputs" in vars(self):
-            self._outputs.warn_of_losses(may_raise=may_raise)
+            self._outputs.report_losses(has_failed=has_failed)
 
     async def _close_parts(self) -> None:
         """Close the parts that were created. Reading a property would create it, so this asks

@@ -33,9 +33,9 @@ class Coder:
         return encoded(self._codec, value)
 
     def encode_all(self, records: Iterable[object]) -> Iterator[RecordLike]:
-        if isinstance(records, str | bytes | dict) or not isinstance(records, Iterable):
+        if not isinstance(records, Iterable):
             raise InvalidArgument(f"records must be a list, not {type(records).__name__}")
-        return (encoded_item(self._codec, record) for record in many_records(records, self._codec))
+        return (encoded_item(self._codec, record) for record in many_records(records))
 
     def decode(self, record: R) -> R:
         """A copy of ``record`` with the decoded value. A tombstone stays as it is. Raises

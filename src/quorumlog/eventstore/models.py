@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
-from quorumlog._base.scalars import warn_of_seconds
+from quorumlog._base.scalars import event_time_in_ms
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.log.format.indexed import CODEC as CODEC
 from quorumlog.log.format.indexed import DELETION_TYPE, tags_of
@@ -74,7 +74,7 @@ class NewEvent:
 
     def __post_init__(self) -> None:
         if self.timestamp is not None:
-            warn_of_seconds(self.timestamp)
+            event_time_in_ms(self.timestamp)  # so that the error is at the line with the mistake
         if type(self.tags) is not tuple and isinstance(self.tags, Iterator):
             object.__setattr__(self, "tags", tuple(self.tags))  # or a retry would have none
 

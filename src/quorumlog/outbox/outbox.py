@@ -22,7 +22,7 @@ import msgpack
 
 from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
-from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms
+from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms, known_ms
 from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
@@ -269,7 +269,7 @@ def _time_in(entry: object) -> int:
         raise InvalidArgument(
             f"{name} must be milliseconds since 1970 as decimal digits, not {entry!r:.80}"
         )
-    return event_time_in_ms(int(digits), name)
+    return event_time_in_ms(known_ms(int(digits)), name)
 
 
 def _row(

@@ -11,6 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorumlog import ConsumedBatch, ConsumedRecord, InvalidArgument, RecordTooLarge
+from quorumlog._base.scalars import known_ms
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format import records as codec
@@ -27,9 +28,6 @@ from quorumlog.types import (
     with_event_time,
 )
 
-# Some of the random times are in the weeks of 1970 that this warning is about.
-pytestmark = pytest.mark.filterwarnings("ignore:`timestamp` looks like seconds")
-
 FIRST_MS, LAST_MS, JULY_MS = -62_135_596_800_000, 253_402_300_799_999, 1_372_636_800_000
 JULY = datetime(2013, 7, 1, tzinfo=UTC)
 EDGES = [sign * (1 << bits) + step for sign in (1, -1) for bits in (0, 34, 41) for step in (-1, 0)]
@@ -39,7 +37,7 @@ RECORDS = st.builds(
     value=st.sampled_from([b"H", b"", None, b"x" * 20_000]),
     key=st.sampled_from([None, b"k"]),
     headers=st.sampled_from([None, {"h": b"1"}]),
-    timestamp=TIMES | st.none(),
+    timestamp=TIMES.map(known_ms) | st.none(),
 )
 
 

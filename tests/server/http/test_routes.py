@@ -184,6 +184,17 @@ async def test_a_request_with_one_bad_record_appends_none(api, client, topic):
     assert await stored(client, topic) == []
 
 
+async def test_an_event_time_in_seconds_is_refused_unless_the_record_was_read(api, client, topic):
+    path, seconds = f"POST /topics/{topic}", 1_700_000_000
+    record = {"value": "v", "event_time_ms": seconds}
+    for line, body in (f"records?event_time_ms={seconds}", b"v"), ("batches", [record]):
+        assert "looks like seconds" in (await api.error(f"{path}/{line}", body))[1]
+    early = "1970-01-20T16:13:20Z"
+    await api(f"{path}/records?event_time_ms={early}", b"v")
+    await api(f"{path}/batches", [record | {"offset": 0}, record | {"event_time_ms": early}])
+    assert [each.event_time_ms for each in await stored(client, topic)] == [seconds] * 3
+
+
 async def test_a_repetition_with_an_idempotency_key_appends_nothing(api, client, topic):
     async def post(body, key):
         line = f"POST /topics/{topic}/records?lines"

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from quorumlog._base.runtime.varints import varint
-from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS
+from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS, known_ms
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import (
@@ -58,7 +58,9 @@ USUAL = {
     "values": lambda rng: native(value(rng)),
     "keys": lambda rng: native(encode_fields(content(rng), content(rng), None)),
     "tombstones": lambda rng: native(encode_fields(None, content(rng), None)),
-    "times": lambda rng: native(encode_fields(b"v", None, None, timestamp=rng.getrandbits(44))),
+    "times": lambda rng: native(
+        encode_fields(b"v", None, None, timestamp=known_ms(rng.getrandbits(44)))
+    ),
     "versions": lambda rng: native(encode_fields(b"v", b"k", None) + encode_versions([7])),
     "transaction": lambda rng: replace(native(value(rng)), flags=TRANSACTIONAL),
     "several values": lambda rng: native(*[value(rng) for _ in range(rng.randrange(1, 4))]),

@@ -91,25 +91,21 @@ def codec(name: str, value: Any) -> Any:
     return value
 
 
-def many_records(records: T, codec: object = None) -> T | list[Any]:
-    """Warn if ``records`` is one value, whose keys or letters would become the records. Then this
-    returns those as a list, so that there is no second warning."""
-    if type(records) is list or not isinstance(records, str | bytes | bytearray | Mapping):
+def many_records(records: T) -> T:
+    """Return ``records``, unless it is one value, whose parts would become the records."""
+    if type(records) is list:
         return records
-    first = next(iter(records), None)
-    if first is None or (codec is None and isinstance(first, str | int)):
-        return records  # nothing is stored
-    from quorumlog._base.program_warnings import warn_of_argument
-
-    found = f"`records` is a single {type(records).__name__}"
     if isinstance(records, Mapping):
-        warn_of_argument(
-            f"{found}, so only its keys are stored: pass [value] for one record, or "
-            "list(value.items()) for keys with values"
-        )
+        harm = "only its keys would be stored: pass [value] for one record, or list(value.items())"
+    elif isinstance(records, str | bytes | bytearray):
+        harm = "each character would become a record: pass [value]"
+    elif hasattr(type(records), "columns"):  # a data frame or a table of Arrow
+        harm = 'its columns would become the records: pass its rows, such as to_dict("records")'
     else:
-        warn_of_argument(f"{found}, so each character becomes a record: pass [value]")
-    return list(records)
+        return records
+    raise InvalidArgument(
+        f"records must be a list of records, not a single {type(records).__name__}; {harm}"
+    )
 
 
 def wrong_type(name: str, wanted: str, value: object) -> InvalidArgument:

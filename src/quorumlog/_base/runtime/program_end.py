@@ -37,6 +37,13 @@ def is_program_ending() -> bool:
     return _has_come
 
 
+def is_failure(error: BaseException | None) -> bool:
+    """Whether a block or a program that ends with ``error`` shows that it is incomplete."""
+    if isinstance(error, SystemExit):
+        return error.code not in (None, 0)
+    return error is not None
+
+
 class _Sentinel:
     """The object whose finalizer calls the functions. Only ``atexit`` refers to it."""
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.scalars import event_time_in_ms, known_ms
 from quorumlog.cli.files.repeated_hours import RepeatedHours, TimeCell
 from quorumlog.cli.files.rows import Notify, Number, ReadOptions, key_of_number, no_field, shown
 from quorumlog.cli.files.times import RepeatedTime, parse_time
@@ -119,4 +120,17 @@ class EventTimes:
         if _SIGNED_YEAR.match(text):
             raise InvalidArgument(f"the time {shown(text)} must be in the years 1 to 9999")
         time = parse_time(text, self._options.time_format, self._options.time_zone, fold)
-        return time.since_1970_ms()
+        time_ms = time.since_1970_ms()
+        if self._options.time_format == "ms" and text.strip().isdigit():
+            return _checked_count(time_ms)
+        return known_ms(time_ms)
+
+
+def _checked_count(time_ms: int) -> int:
+    try:
+        return event_time_in_ms(time_ms)
+    except InvalidArgument:
+        raise InvalidArgument(
+            f"the time {time_ms} looks like seconds: pass --time-format s, or write a time in "
+            "early 1970 as a date"
+        ) from None

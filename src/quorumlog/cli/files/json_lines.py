@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.scalars import known_ms
 from quorumlog.cli.files.fields import EventTimes, key_of, text_at
 from quorumlog.cli.files.repeated_hours import TimeCell
 from quorumlog.cli.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
@@ -197,6 +198,8 @@ def _printed_record(line: str, repartition: bool) -> _Parsed:
     time_ms = _integer(members, "event_time_ms")
     if time_ms is None:
         time_ms = _integer(members, "timestamp_ms")
+    if time_ms is not None and "offset" in members:  # it was stored, and is not a new one
+        time_ms = known_ms(time_ms)
     value, key = _optional_bytes(members, "value"), _optional_bytes(members, "key")
     record = RecordData(value, key, _headers(members), timestamp=time_ms)
     return _Parsed(record, None if repartition else _integer(members, "partition"))

@@ -15,6 +15,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.scalars import known_ms
 from quorumlog.cli.files.importing import sample
 from quorumlog.cli.files.importing.parts import InputFile
 from quorumlog.cli.files.importing.rejects import bytes_of
@@ -71,7 +72,9 @@ class Encoded(NamedTuple):
                 message.value if message.HasField("value") else None,
                 key,
                 {header.key: header.value for header in message.headers} or None,
-                timestamp=message.event_time_ms if message.HasField("event_time_ms") else None,
+                timestamp=known_ms(message.event_time_ms)
+                if message.HasField("event_time_ms")
+                else None,
             )
             for message, key in zip(
                 parse_body(b"".join(self.records)).records, self.keys, strict=True

@@ -19,7 +19,7 @@ from weakref import WeakSet
 from quorumlog._base import lazy
 from quorumlog._base.runtime.affinity import at_fork, check_running
 from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog._base.runtime.checks import many_records
+from quorumlog._base.runtime.program_end import is_failure
 from quorumlog._base.runtime.system import PathArgument, absolute_path
 from quorumlog.client.admin.cluster import Config
 from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
@@ -142,41 +142,60 @@ class Client(Coordinator):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self.close()
+        self._close_and_report(has_failed=is_failure(error))
 
     def close(self) -> None:
         """Deliver the records of open producers, and close everything. Can be called again.
 
-        The records get 5 s, even if this call is interrupted once. A ``RuntimeWarning`` says how
-        many were not delivered. Other calls that are in progress raise ``Closed``.
+        The records get the ``delivery_timeout_s`` of their producers. During an exception, or if
+        this call is interrupted, they get 5 s, and a ``RuntimeWarning`` says how many were not
+        delivered. Other calls that are in progress raise ``Closed``.
+
+        Raises:
+            OutcomeUnknown: records are missing whose errors no call, future or callback has passed
+                on. The client is closed nevertheless.
         """
+        self._close_and_report(has_failed=is_failure(sys.exception()))
+
+    def _close_and_report(self, *, has_failed: bool) -> None:
         try:
-            self._close_producers()
+            self._close(is_patient=not has_failed)
         except BaseException:
-            self._close_producers()  # nothing could deliver the records later
+            self._client._report_losses(has_failed=True)
+            raise
+        self._client._report_losses(has_failed=has_failed)
+
+    def _close(self, *, is_patient: bool) -> None:
+        try:
+            self._close_producers(is_patient=is_patient)
+        except BaseException:
+            self._close_producers(is_patient=False)  # nothing could deliver the records later
             raise
         finally:
             self._client._release_connector()  # a client without a call has no event loop
             self._background.close(self._client._close())
-            self._client._warn_of_losses(may_raise=sys.exception() is None)
 
-    def _close_producers(self) -> None:
+    def _close_producers(self, *, is_patient: bool) -> None:
         """A step of its own, so that it leaves the members of groups their time to commit."""
-        if not [each for each in self._client._producers if each.is_unfinished]:
+        unfinished = [each for each in self._client._producers if each.is_unfinished]
+        if not unfinished:
             return
+        timeout_s = 2 * LAST_DELIVERY_S  # a callback may block the event loop
+        if is_patient:
+            timeout_s += max(each.delivery_timeout_s for each in unfinished)
         # Not a future, whose lock the exception of a signal handler can leave held.
         running = threading.Lock()
         running.acquire()
 
         async def close() -> None:
             try:
-                await self._client._close_producers()
+                await self._client._close_producers(is_patient=is_patient)
             finally:
                 running.release()
 
         with suppress(Closed, WrongContext):
             self._background.start(close())
-            running.acquire(timeout=2 * LAST_DELIVERY_S)  # a callback may block the event loop
+            running.acquire(timeout=min(timeout_s, threading.TIMEOUT_MAX))
 
     def event_store(
         self,
@@ -256,7 +275,6 @@ class Client(Coordinator):
             TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
         """
-        records = many_records(records)  # here, so that a warning has the line of the program
         return self._background.run(
             self._client.append_at(
                 topic, partition, offset, records, fencing_token=fencing_token, topic_id=topic_id
@@ -306,7 +324,6 @@ class Client(Coordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        records = many_records(records)  # here, so that a warning has the line of the program
         return self._background.run_direct(
             self._client.append_keyed(
                 topic,
@@ -327,7 +344,7 @@ class Client(Coordinator):
         name: str,
         partitions: int = 1,
         replicas: int = 0,
-        fsync: str = "always",
+        fsync: str | None = None,
         exist_ok: bool = False,
         *,
         config: Config | None = None,
@@ -344,8 +361,10 @@ class Client(Coordinator):
             replicas: number of replicas of each partition. 0: three. In a smaller cluster, the
                 topic gets them as nodes join. Two survive no failure: see ``warnings`` of the
                 result.
-            fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
-            exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
+            fsync: ``always``, the default, or ``interval``, see :class:`TopicConfig`.
+            exist_ok: if the topic exists, return it unchanged. It still raises ``TopicExists`` if
+                the topic has fewer partitions, or was created with another retention, cleanup or
+                weaker ``fsync`` than this call states. Later changes of the topic are accepted.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
             retention_ms, retention_bytes, retention_records, segment_bytes, cleanup: these settings
                 as arguments. Newer settings are only in ``config``.
@@ -759,7 +778,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-        partitioner: str = "crc32c",
+        partitioner: str | None = None,
     ) -> "lazy.SyncProducer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
@@ -778,8 +797,10 @@ class Client(Coordinator):
             fencing_token: token of the lock under which this producer writes.
             topic_id: write only to the topic with this id.
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            partitioner: the hash that assigns keys to partitions: ``crc32c``, or ``murmur2`` as in
-                Kafka's Java client. All other calls that take a key use ``crc32c``.
+            partitioner: the hash that assigns keys to partitions: ``crc32c``, ``murmur2`` as in
+                Kafka's Java client, or ``crc32`` as in librdkafka. None: ``crc32c``, or the hash
+                that has placed the keys of a compacted topic. Other calls with a key use
+                ``crc32c``.
 
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
@@ -832,6 +853,7 @@ class Client(Coordinator):
 
         Raises:
             UnknownTopic, RecordTooLarge, InvalidArgument.
+            RecordIdReused: the topic has had an id with another key or value.
             TableFull: the topic has too many ids in their window.
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
         """

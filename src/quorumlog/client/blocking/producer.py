@@ -18,7 +18,7 @@ from typing import Generic, Self, TypeVar
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog._base.runtime.checks import many_records
-from quorumlog._base.scalars import warn_of_seconds
+from quorumlog._base.runtime.program_end import is_failure
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier, as_delivery, current_feed
@@ -85,13 +85,13 @@ class SyncProducer(Handle, Generic[V]):
         traceback: TracebackType | None,
     ) -> None:
         self._on_drop.detach()
-        if error is None:
+        if not is_failure(error):
             self.close()
         else:
             # A closed client has delivered the records, and after a fork they are the parent's.
             with contextlib.suppress(Closed, WrongContext):
                 self._background.run(self._engine.close_after_error())
-                self._outputs.warn_of_losses(may_raise=False)
+                self._outputs.report_losses(has_failed=True)
 
     def send(
         self,
@@ -117,8 +117,6 @@ class SyncProducer(Handle, Generic[V]):
             OutcomeUnknown: not acknowledged in time. The record may be in the log. After
                 ``timeout_s``, it may still be sent, until the producer's ``delivery_timeout_s``.
         """
-        if timestamp is not None:
-            warn_of_seconds(timestamp)
         return self._background.run(
             self._producer.send(
                 value,
@@ -145,8 +143,6 @@ class SyncProducer(Handle, Generic[V]):
         Choose it to continue now, and get the offset of this record later. If you need no future,
         prefer ``produce`` or ``send_many``, which are much faster.
         """
-        if timestamp is not None:
-            warn_of_seconds(timestamp)
 
         async def queue() -> "concurrent.futures.Future[RecordMetadata]":
             submitting = self._producer.submit(
@@ -198,7 +194,6 @@ class SyncProducer(Handle, Generic[V]):
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
         """
-        records = many_records(records, self._engine.options.codec)
 
         async def queue() -> list[SyncSubmittedRun]:
             runs = await self._producer.submit_many(records, partition=partition)
@@ -221,7 +216,7 @@ class SyncProducer(Handle, Generic[V]):
         error, no further records are read, and the error is raised when every record that was sent
         is acknowledged or has failed.
         """
-        remaining = iterate(many_records(records, self._engine.options.codec))
+        remaining = iterate(many_records(records))
         feed, outer = _Feed(self._producer, self._outputs, partition), current_feed.get()
         try:
             current_feed.set(feed)

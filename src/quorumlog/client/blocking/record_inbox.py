@@ -15,7 +15,7 @@ from typing import Any, Final, Generic
 from weakref import proxy
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog._base.scalars import as_bytes, warn_of_seconds
+from quorumlog._base.scalars import as_bytes
 from quorumlog._shared.handlers.outputs import current_outputs
 from quorumlog.client.producing.accumulator import Receiver
 from quorumlog.client.producing.callbacks import (
@@ -88,7 +88,6 @@ class RecordInbox(Generic[V]):
         engine = self._engine
         loop = self._loop
         if loop is None or get_ident() == self._loop_thread:
-            warn_of_seconds(timestamp)
             producing = self._produce(value, on_delivery, key, headers, partition, timestamp)
             return self._background.run(producing)
         self._check_process()
@@ -126,7 +125,6 @@ class RecordInbox(Generic[V]):
                 return None  # the event loop has taken the record
             if isinstance(receiver, CallbackOutput):
                 receiver.end(None)  # the call below raises instead
-        warn_of_seconds(timestamp)
         return self._background.run(
             engine.add_waiting(content, key, headers, partition, timestamp, on_delivery)
         )

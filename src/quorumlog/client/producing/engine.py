@@ -35,7 +35,7 @@ from quorumlog.client.producing.options import ProducerOptions
 from quorumlog.client.producing.outcomes import Outcomes
 from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
 from quorumlog.client.producing.placement import Placement
-from quorumlog.client.producing.unclosed import warn_of_dropped, watch
+from quorumlog.client.producing.unclosed import report_at_exit, watch
 from quorumlog.errors import Closed, OutcomeUnknown, RecordTooLarge, TimedOut
 from quorumlog.log.format.records import encode_fields
 from quorumlog.tracing import hooks
@@ -101,7 +101,7 @@ class ProducerEngine:
         if sys.is_finalizing() or not getattr(self, "_senders", None):
             return
         if self.buffer.size_bytes and not self.services.affinity.was_forked:
-            warn_of_dropped(self)
+            report_at_exit(self.take_loss_report("the event loop ended with an open producer"))
 
     @property
     def buffered_bytes(self) -> int:
@@ -429,11 +429,18 @@ class ProducerEngine:
         await self.deliver_last()
         self.give_up("the producer was closed")
 
-    async def deliver_last(self) -> None:
-        """Give the records their last chance."""
+    @property
+    def delivery_timeout_s(self) -> float:
+        return self.options.delivery_timeout_s
+
+    async def deliver_last(self, *, is_patient: bool = False) -> None:
+        """Give the records their last chance: ``LAST_DELIVERY_S``, or their delivery timeout."""
         with suppress(TimedOut, TimeoutError):
             async with self.services.outputs.shutdown.limit():
-                await self.settle(LAST_DELIVERY_S)
+                with suppress(TimedOut):
+                    await self.settle(LAST_DELIVERY_S)
+                if is_patient and self.has_unawaited():
+                    await self.settle(self.delivery_timeout_s)
 
     def give_up(self, moment: str) -> None:
         """Abort, and leave a report of the losses for the thread of the program."""

@@ -31,6 +31,7 @@ from typing import Final, Generic
 from quorumlog._base.runtime.affinity import forks
 from quorumlog._base.runtime.checks import many_records, time_limit
 from quorumlog._base.runtime.pacer import Pacer
+from quorumlog._base.runtime.program_end import is_failure
 from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.outputs import current_outputs
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
@@ -98,9 +99,10 @@ class Producer(KeepsFormerNames, Generic[V]):
     A record that is not acknowledged within ``delivery_timeout_s`` fails with ``Unavailable`` if it
     is certainly not in the log, and with ``OutcomeUnknown`` if it may be.
 
-    If an exception leaves the producer's ``with`` block, or the client is closed first, the
-    buffered records get 5 s. A ``RuntimeWarning`` says how many were not delivered. With asyncio,
-    close the producer or its client before the event loop ends.
+    Closing the producer or its client waits for the buffered records, and raises an error if some
+    are missing. If an exception leaves the ``with`` block, they get 5 s, and a ``RuntimeWarning``
+    says how many were not delivered. With asyncio, close the producer or its client before the
+    event loop ends.
     """
 
     _former_names = (
@@ -141,14 +143,14 @@ class Producer(KeepsFormerNames, Generic[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if error is None:
+        if not is_failure(error):
             await self.close()
         elif not self._engine.services.affinity.is_unusable:
             self._engine.refuse()
             # A coroutine that is being closed must not wait. The records are still sent.
             if not isinstance(error, GeneratorExit):
                 await self._engine.close_after_error()
-                self._engine.services.outputs.warn_of_losses(may_raise=False)
+                self._engine.services.outputs.report_losses(has_failed=True)
 
     async def send(
         self,
@@ -322,7 +324,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
         """
-        records = many_records(records, self._codec)
+        records = many_records(records)
         return [run async for run in self._submit_runs(records, partition=partition)]
 
     async def _submit_runs(
@@ -359,7 +361,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         acknowledged or has failed. Records of concurrent calls can come between two steps.
         """
         bulk = BulkSend(self, partition)
-        remaining = iterate(many_records(records, self._codec))
+        remaining = iterate(many_records(records))
         while not bulk.failed and (some := list(itertools.islice(remaining, SUBMIT_RECORDS))):
             await bulk.add(some)
         return await bulk.finish()

@@ -4,6 +4,7 @@ import json
 from typing import Final
 from uuid import UUID
 
+from quorumlog._base.scalars import known_ms
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore import models
 from quorumlog.eventstore.limits import MAX_TAGS, MAX_TYPE_BYTES, encoded_name
@@ -59,7 +60,7 @@ def record_of(key: bytes, event: pb.Event) -> RecordData:
         headers[models.SCHEMA] = b"%d" % event.schema
     if event.tags:
         add_tags(headers, event.tags[:])
-    time_ms = event.event_time_ms if event.HasField("event_time_ms") else None
+    time_ms = known_ms(event.event_time_ms) if event.HasField("event_time_ms") else None
     return RecordData(event.data, key, headers, timestamp=time_ms)
 
 

@@ -10,9 +10,10 @@ A key, a value or a header is text under its name, or any bytes under its name w
 import base64
 import codecs
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
-from quorumlog._base.scalars import event_time_in_ms
+from quorumlog._base.scalars import event_time_in_ms, known_ms, parse_iso
 from quorumlog.errors import InvalidArgument
 from quorumlog.server.http.json_input import documents
 from quorumlog.types import RecordData
@@ -72,13 +73,23 @@ def _record(document: object) -> RecordData:
     if not isinstance(headers, dict | None) or None in (headers or {}).values():
         raise InvalidArgument("headers must be an object with strings")
     kept = {name: value or b"" for name, value in _decoded(headers or {}).items()}
-    if (time_ms := document.get("event_time_ms")) is not None:
-        if type(time_ms) is not int:
-            raise InvalidArgument(
-                f"event_time_ms must be a whole number, not {type(time_ms).__name__}"
-            )
-        time_ms = event_time_in_ms(time_ms, "event_time_ms")
-    return RecordData(found["value"], found.get("key"), kept or None, timestamp=time_ms)
+    return RecordData(found["value"], found.get("key"), kept or None, timestamp=_time_in(document))
+
+
+def _time_in(document: Mapping[str, object]) -> int | None:
+    time = document.get("event_time_ms")
+    if time is None:
+        return None
+    if type(time) is int:
+        was_read = "offset" in document
+        return event_time_in_ms(known_ms(time) if was_read else time, "event_time_ms")
+    if isinstance(time, str):
+        with suppress(ValueError):
+            return event_time_in_ms(parse_iso(time), "event_time_ms")
+    raise InvalidArgument(
+        "event_time_ms must be a whole number, or a time like 2026-01-31T12:00Z, "
+        f"not {type(time).__name__}"
+    )
 
 
 def _decoded(members: Mapping[str, object]) -> dict[str, bytes | None]:

@@ -14,7 +14,7 @@ from typing import Final
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._base.runtime.tasks import gather
-from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS
+from quorumlog._base.scalars import event_time_in_ms
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.reports.documents import Document, last_offsets_document
 from quorumlog.errors import (
@@ -32,10 +32,10 @@ from quorumlog.server.http.bodies import MAX_RECORDS, lines_of, records_of
 from quorumlog.server.http.parameters import (
     BYTES,
     PARTITION_NUMBER,
+    TIME,
     TOPIC,
     Kind,
     flag,
-    integer,
     optional,
     repeated,
 )
@@ -67,11 +67,7 @@ def _header(text: bytes) -> tuple[str, bytes]:
 HEADERS: Final = repeated(
     "header", Kind("NAME:VALUE", STRING, _header), "A header of the records, as NAME:VALUE."
 )
-EVENT_TIME: Final = optional(
-    "event_time_ms",
-    integer(MIN_TIME_MS, MAX_TIME_MS),
-    "The event time of the records, in milliseconds since 1970.",
-)
+EVENT_TIME: Final = optional("event_time_ms", TIME, "The event time of the records.")
 IDEMPOTENCY_KEY: Final = optional(
     "Idempotency-Key", BYTES, "A retry of the request with this text appends nothing."
 )
@@ -84,7 +80,9 @@ _NEW_RECORD: Final = object_of(
     **schemas.bytes_member("key"),
     **schemas.bytes_member("value"),
     headers=schemas.Optional(schemas.HEADERS),
-    event_time_ms=schemas.EVENT_TIME,
+    event_time_ms=schemas.Optional(
+        {"anyOf": [INTEGER, STRING], "description": f"The event time: {TIME.wanted}."}
+    ),
 )
 _APPENDED: Final = object_of(
     "Appended",
@@ -120,7 +118,7 @@ async def append(call: Call) -> object:
         values = lines_of(call.body, keeps_blank=not is_ndjson)
     key = call[_KEY]
     headers = headers_of(call) or None
-    time_ms = call[EVENT_TIME]
+    time_ms = event_time_of(call)
     return await _append(
         call, (RecordData(value, key, headers, timestamp=time_ms) for value in values)
     )
@@ -139,6 +137,11 @@ async def append_batch(call: Call) -> object:
     """Append records with their own keys, headers and times, from a JSON array or from NDJSON."""
     await _reserve(call, call.body.count(b"{"))
     return await _append(call, records_of(call.body))
+
+
+def event_time_of(call: Call) -> int | None:
+    time = call[EVENT_TIME]
+    return None if time is None else event_time_in_ms(time, EVENT_TIME.name)
 
 
 def headers_of(call: Call) -> dict[str, bytes]:

@@ -37,6 +37,7 @@ from quorumlog.server.http.routes.appends import (
     EVENT_TIME,
     HEADERS,
     IDEMPOTENCY_KEY,
+    event_time_of,
     headers_of,
     request_id,
 )
@@ -190,7 +191,7 @@ async def append_to_key(call: Call) -> object:
         headers[RECORD_ID] = request_id(call)
     offset, (version,), is_duplicate = await call.client.append_keyed(
         call[TOPIC],
-        [RecordData(call.body, key, headers, timestamp=call[EVENT_TIME])],
+        [RecordData(call.body, key, headers, timestamp=event_time_of(call))],
         expected=None if expected is None else {key: expected},
         fencing_token=call[FENCING_TOKEN],
     )
