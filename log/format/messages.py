@@ -105,17 +105,25 @@ def wrong_count(expected: int, got: int) -> InvalidBatch:
 
 
 def headers_by_name(headers: Sequence[Any]) -> dict[str, bytes]:
-    """Return the messages of a record's headers as a dict that has all their values.
+    """Return the messages of a record's headers as :func:`with_all_values` does."""
+    found = {header.key: header.value for header in headers}
+    if len(found) == len(headers):
+        return found
+    return with_all_values([(header.key, header.value) for header in headers])
+
+
+def with_all_values(headers: Sequence[tuple[str, bytes]]) -> dict[str, bytes]:
+    """Return the names and values of a record's headers as a dict that has all values.
 
     A Kafka producer can repeat a name. The name then has its last value, and the earlier ones are
     ``name#1``, ``name#2`` and so on, with further ``#`` if the record has such a name.
     """
-    found = {header.key: header.value for header in headers}
+    found = dict(headers)
     if len(found) == len(headers):
         return found
     values_of: dict[str, list[bytes]] = {}
-    for header in headers:
-        values_of.setdefault(header.key, []).append(header.value)
+    for name, value in headers:
+        values_of.setdefault(name, []).append(value)
     for name, values in values_of.items():
         for number, value in enumerate(values[:-1], 1):
             numbered = f"{name}#{number}"

@@ -24,7 +24,7 @@ def some_record(rng):
 
 
 def some_body(rng):
-    """One or several joined bodies. Some have versions, and some null or repeated headers."""
+    """One or several joined bodies. Some have versions, and some null headers."""
     parts = []
     for _ in range(rng.choice((1, 1, 2))):
         records = [some_record(rng) for _ in range(rng.choice((1, 1, 2, 3, 8)))]
@@ -32,10 +32,6 @@ def some_body(rng):
         if rng.random() < 0.3:
             batch = RecordBatch.FromString(body)
             for record in batch.records:
-                if len(record.headers) > 2:
-                    first = record.headers[0].key
-                    record.headers.add(key=f"{first}#1", value=b"taken")
-                    record.headers.add(key=first, value=b"again")
                 for header in record.headers:
                     header.is_null = not header.value and rng.random() < 0.5
             body = batch.SerializeToString()

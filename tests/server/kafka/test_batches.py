@@ -31,6 +31,7 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import compress, decompress, readable_methods
 from quorumlog.log.format.libraries import ZSTD_MODULE, zstd_library
+from quorumlog.log.format.messages import with_all_values
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.versions import with_versions
@@ -164,7 +165,7 @@ def test_kafka_consumers_and_native_readers_get_what_was_sent(form, records, com
         (it.value, it.key, dict(it.headers), it.event_time_ms)
         for it in decode_records(batch.header, batch.body)
     ] == [
-        (it.value, it.key, {name: value or b"" for name, value in it.headers}, it.time_ms)
+        (it.value, it.key, with_all_values([(n, v or b"") for n, v in it.headers]), it.time_ms)
         for it in records
     ]
 

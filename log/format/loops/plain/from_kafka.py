@@ -27,7 +27,7 @@ from quorumlog.log.format.kafka.layout import (
     fields_of,
 )
 from quorumlog.log.format.kafka.work import HEADER, MAX_USUAL_HEADERS, RECORD, WorkMeter
-from quorumlog.log.format.messages import MAX_TIME_BYTES, TIME_TAG, wrong_count
+from quorumlog.log.format.messages import MAX_TIME_BYTES, TIME_TAG, with_all_values, wrong_count
 from quorumlog.log.format.record_forms import Fields, RecordForm, records_of
 from quorumlog.types import NO_HEADERS, Buffer
 
@@ -329,19 +329,18 @@ class ParsedBodies:
 
 
 def _read_headers(data: bytes, at: int) -> tuple[Mapping[str, bytes], int]:
-    """Return the headers that begin at ``at``, and their end. The last of a name counts, and a null
-    value is empty."""
+    """Return the headers that begin at ``at``, and their end. A null value is empty."""
     count, at = read_varint(data, at)
-    headers = {}
+    headers = []
     for _ in range(count >> 1):
         number, at = read_varint(data, at)
         end = at + (number >> 1)
         name = data[at:end].decode()
         number, at = read_varint(data, end)
         end = at + (number >> 1)
-        headers[name] = data[at:end]
+        headers.append((name, data[at:end]))
         at = end
-    return headers or NO_HEADERS, at
+    return with_all_values(headers) or NO_HEADERS, at
 
 
 def _mismatch(count: int) -> InvalidBatch:

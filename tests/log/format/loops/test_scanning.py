@@ -6,7 +6,7 @@ import pytest
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.record_pb2 import Header, Record, RecordBatch
-from quorumlog.log.format.loops import scanning
+from quorumlog.log.format.loops import decoding, loads, scanning
 from quorumlog.log.format.messages import headers_by_name
 from quorumlog.protocol._pb import plain_pb2 as pb
 from twins.bodies import some_body
@@ -29,6 +29,18 @@ def test_placed_records_are_those_of_plain_proto():
         ]
         encoded = scanning.placed(body, seed, offsets, [offset + 7 for offset in offsets])
         assert pb.ReadResponse.FromString(encoded) == pb.ReadResponse(records=expected)
+
+
+def test_each_loop_keeps_all_values_of_a_repeated_header():
+    pairs = ("a", b"1"), ("a#2", b"own"), ("a", b"2"), ("a", b"3")
+    record = Record(headers=[Header(key=name, value=value) for name, value in pairs])
+    body = RecordBatch(records=[record]).SerializeToString()
+    expected = {"a": b"3", "a#2": b"own", "a#1": b"1", "a#2#": b"2"}
+    assert decoding.parse(body, 1).headers(slice(None)) == [expected]
+    assert loads.decoded(record.SerializeToString(), 0, 0, 0).headers == expected
+    (placed,) = pb.ReadResponse.FromString(scanning.placed(body, 0, [0], [0])).records
+    assert dict(placed.headers) == expected
+    assert scanning.columns([body], [1]).header_values[0] == b"".join(expected.values())
 
 
 def test_a_producer_cannot_set_the_place_of_its_record():
