@@ -152,7 +152,8 @@ _SETTING_OPTIONS = (
         type=_LIMIT,
         metavar="MS",
         help=(
-            "Keep a tombstone up to this long while a checkpoint has not passed it. -1: no limit. "
+            "Keep a tombstone up to this long while a checkpoint, group or queue has not passed "
+            "it. -1: no limit. "
             "[default: seven days]"
         ),
     ),
@@ -432,7 +433,7 @@ def _kafka_settings(described: "TopicInfo", stored: Sequence[str]) -> str:
 @setting_options
 @_force_option(
     "Also add partitions to a keyed or compacted topic, or change an event store's retention or "
-    "cleanup."
+    "cleanup, or those of a topic with unfinished redrives."
 )
 @client_options
 @pass_context
@@ -471,7 +472,10 @@ def alter(
 @topic.command()
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@_force_option("Also delete a table on which transactions, locks, a group or an outbox depend.")
+@_force_option(
+    "Also delete a table on which transactions, locks, a group or an outbox depend, or a topic "
+    "with unfinished redrives."
+)
 @client_options
 @pass_context
 def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
@@ -546,7 +550,7 @@ def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> No
     help="Keep the records from this offset on. At most the END that `topic describe` shows.",
 )
 @topic_id_option
-@_force_option("Also delete the oldest events of an event store.")
+@_force_option("Also delete the oldest events of an event store, or unfinished redrives.")
 @client_options
 @pass_context
 def trim(

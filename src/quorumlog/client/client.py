@@ -965,7 +965,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return consumer
 
     async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
-        from quorumlog._base.program_warnings import warn_of_loss
         from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
         try:  # first, because the caller may lack the permission to create topics
@@ -973,13 +972,14 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         except UnknownTopic:
             await self.create_topic(topic, exist_ok=True)
         else:
+            is_compacted = False
             with suppress(QuorumlogError):  # it may only be allowed to write
-                if (await self._topic_config(topic)).cleanup == "compact":
-                    warn_of_loss(
-                        f"topic {topic!r} is compacted, so it keeps only the last dead letter of "
-                        "each key: choose another `dead_letter_topic`",
-                        may_raise=False,
-                    )
+                is_compacted = (await self._topic_config(topic)).cleanup == "compact"
+            if is_compacted:
+                raise InvalidArgument(
+                    f"topic {topic!r} is compacted, so it would keep only the last dead letter of "
+                    "each key: choose another `dead_letter_topic`"
+                )
         producer: lazy.Producer[bytes] = self.producer(topic)
         producer._engine.allow_records_of(MAX_DELIVERY_BYTES)
         return producer

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from quorumlog import JSON, RetryLater, StaleFencingToken, connect
+from quorumlog import JSON, InvalidArgument, RetryLater, StaleFencingToken, connect
 from quorumlog._shared.handlers import read_ahead
 from quorumlog.client.consuming import budget
 from quorumlog.eventstore import NewEvent
@@ -344,10 +344,10 @@ async def test_healthy_records_are_found_if_every_batch_is_postponed(cluster, cl
 
 
 @on_nodes(1)
-async def test_a_compacted_dead_letter_topic_causes_a_warning(cluster, client):
+async def test_a_compacted_dead_letter_topic_is_refused(cluster, client):
     await fill(client, 1)
     await client.create_topic("d", config={"cleanup": "compact"})
-    with pytest.warns(RuntimeWarning, match="only the last dead letter"):
+    with pytest.raises(InvalidArgument, match="only the last dead letter"):
         await work_for(60, reader(client), fail_always, dead_letter_topic="d")
 
 

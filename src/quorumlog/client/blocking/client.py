@@ -418,7 +418,7 @@ class Client(Coordinator):
 
         Raises:
             UnsafeChange: without ``force``, if the change adds partitions to a keyed or compacted
-                topic, or would harm an event store.
+                topic, would harm an event store, or could delete unfinished, redriven dead letters.
         """
         return self._background.run(
             self._client.alter_topic(
@@ -446,7 +446,8 @@ class Client(Coordinator):
         Raises:
             UnknownTopic.
             UnsafeChange: the topic is protected. Without ``force``, also if it is a table on which
-                something depends, such as an undelivered transaction or the holder of a lock.
+                something depends, such as an undelivered transaction or the holder of a lock, or if
+                it has unfinished, redriven dead letters.
         """
         self._background.run(self._client.delete_topic(name, force=force))
 
@@ -493,7 +494,8 @@ class Client(Coordinator):
         Raises:
             UnknownTopic, PartitionOutOfRange.
             OffsetOutOfRange: ``offset`` is beyond the last committed record. Nothing was deleted.
-            UnsafeChange: without ``force``, if the topic holds an event store.
+            UnsafeChange: without ``force``, if the topic holds an event store, or if redriven dead
+                letters before ``offset`` are not finished.
             TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
