@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from compatibility.released_docs import EDITS, pages, upgraded
+from compatibility.released_docs import EDITS, Edit, pages, upgraded
 from docs import test_security_page, test_tutorial
 from docs.command_lines import faults_in
 from docs.examples import Example, examples
@@ -83,16 +83,49 @@ def test_a_page_works_after_its_upgrade_steps(page, follow):
     follow(page, upgraded(page), needs_own_nodes=page == CLUSTER_PAGE)
 
 
+def check_fails(edit, text, follow, capfd):
+    # An operator's page that fails halfway can leave settings of the cluster behind.
+    is_for_operators = edit.page.startswith("docs/operations/")
+    with pytest.raises(Exception) as caught:  # noqa: PT011 - the list names the error
+        follow(edit.page, text, needs_own_nodes=is_for_operators)
+    error = "".join(traceback.format_exception_only(caught.value))
+    assert edit.error in error + capfd.readouterr().err
+
+
 # An empty list would make pytest skip the test, which CI takes for a failure.
 if EDITS:
 
     @pytest.mark.parametrize("edit", EDITS, ids=lambda edit: edit.page)
     def test_a_page_fails_without_an_upgrade_step(edit, follow, capfd):
-        text = upgraded(edit.page, without=edit)
-        assert text != upgraded(edit.page)
-        # An operator's page that fails halfway can leave settings of the cluster behind.
-        is_for_operators = edit.page.startswith("docs/operations/")
-        with pytest.raises(Exception) as caught:  # noqa: PT011 - the list names the error
-            follow(edit.page, text, needs_own_nodes=is_for_operators)
-        error = "".join(traceback.format_exception_only(caught.value))
-        assert edit.error in error + capfd.readouterr().err
+        check_fails(edit, upgraded(edit.page, without=edit), follow, capfd)
+
+
+BROKEN_PROGRAM = """
+```python
+import quorumlog
+
+with quorumlog.connect("memory:") as client:
+    client.make_topic("t")
+```
+"""
+BROKEN_COMMAND = """
+<!-- not run: it is only parsed -->
+```sh
+quorumlog topic make t
+```
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "edit"),
+    [
+        (BROKEN_PROGRAM, Edit("a.md", "make_topic", "AttributeError", new="create_topic")),
+        (BROKEN_PROGRAM, Edit("a.md", "make_topic", "AttributeError")),
+        (BROKEN_COMMAND, Edit("a.md", "topic make", "No such command", new="topic create")),
+    ],
+    ids=["program", "omitted program", "command"],
+)
+def test_a_break_is_noticed_and_so_is_one_that_does_not_occur(text, edit, follow, capfd):
+    check_fails(edit, text, follow, capfd)
+    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
+        check_fails(edit, edit.applied_to(text), follow, capfd)
