@@ -46,7 +46,8 @@ def missing_in(present):
 
 def test_exactly_the_listed_names_are_gone():
     listed = sorted(name for each in BREAKS for name in each.names)
-    assert missing_in(set(offered())) == listed
+    missing = missing_in(set(offered()))
+    assert missing == listed, "\n".join(["these names are gone:", *missing])
 
 
 @pytest.mark.parametrize(
