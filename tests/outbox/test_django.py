@@ -51,11 +51,11 @@ def django(*arguments):
 
 
 def run_cases():
-    assert "Ran 5 tests" in django("test", "cases", "--noinput")
+    assert "Ran 6 tests" in django("test", "cases", "--noinput")
 
 
 def run_cases_without_migrations():
-    assert "Ran 4 tests" in django("test", "cases.InOneTransaction", "cases.WithCommits")
+    assert "Ran 5 tests" in django("test", "cases.InOneTransaction", "cases.WithCommits")
 
 
 @pytest.mark.long
@@ -101,7 +101,7 @@ def test_pytest_django_needs_no_migrations(configure, sql_server, monkeypatch):
     # Without the configuration of these tests.
     command += ["-c", os.devnull, "--rootdir=.", "--noconftest", "-p", "no:cacheprovider"]
     result = subprocess.run(command, capture_output=True, text=True)
-    assert (result.returncode, "4 passed" in result.stdout) == (0, True), result.stdout
+    assert (result.returncode, "5 passed" in result.stdout) == (0, True), result.stdout
 
 
 @pytest.mark.slow
@@ -113,10 +113,11 @@ def test_a_database_of_release_0_3_needs_no_migration(configure, sql_server, mon
     django("migrate", "--check")
     django("makemigrations", "--check", "--dry-run")
     program = """if True:
-        from django.db import connection
+        from django.db import connection, transaction
         from quorumlog.outbox import Outbox
         from quorumlog.django.models import OutboxRow
-        Outbox().add(connection, "t", b"v")
+        with transaction.atomic():
+            Outbox().add(connection, "t", b"v")
         assert OutboxRow.objects.get().topic == "t"
     """
     django("shell", "--command", program)

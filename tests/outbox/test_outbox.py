@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 from quorumlog import JSON, Client, InvalidArgument, RecordTooLarge
 from quorumlog.cli.main import run
 from quorumlog.outbox import AsyncRelay, Relay
+from quorumlog.outbox.rows import Rows
 from support.waiting import until
 
 
@@ -140,6 +141,45 @@ async def test_refused_rows_are_reported_and_kept_while_the_others_continue(shop
     await shop.relay().drain()
     assert await shop.values() == [b"1", b"2", b"3", b"damaged", b"4"]
     assert [row.id for row in shop.failed()] == [4]
+
+
+@pytest.mark.parametrize("fault", [{"record_headers": b"\xc1"}, {"record_value": bytes(700_000)}])
+async def test_no_row_of_the_same_batch_overtakes_a_refused_one(shop, fault) -> None:
+    await shop.client.create_topic(other := f"{shop.topic}-other")
+    shop.add(b"1", b"2", b"3", b"4", key="k")
+    shop.add(b"other topic", topic=other, key="k")
+    shop.add(b"other key", key="l")
+    table = shop.outbox.table
+    with shop.engine.begin() as connection:
+        connection.execute(table.update().where(table.c.id == 2).values(fault))
+    assert await shop.relay().drain() == 3
+    assert await shop.values() == [b"1", b"other key"]
+    assert [(row.id, row.is_refused) for row in shop.failed()] == [
+        (2, True),
+        (3, False),
+        (4, False),
+    ]
+
+
+@pytest.mark.parametrize("is_refused", [True, False], ids=["retried", "refused by another relay"])
+async def test_a_row_that_changes_after_the_listing_is_not_overtaken(shop, monkeypatch, is_refused):
+    table, oldest = shop.outbox.table, Rows.oldest
+
+    def change(is_refused):
+        values = {"is_refused": is_refused, "error": "no" if is_refused else None}
+        with shop.engine.begin() as connection:
+            connection.execute(table.update().where(table.c.id == 1).values(values))
+
+    async def list_and_change(*arguments):
+        listing = await oldest(*arguments)
+        change(not is_refused)
+        return listing
+
+    shop.add(b"1", b"2", key="k")
+    change(is_refused)
+    monkeypatch.setattr(Rows, "oldest", list_and_change)
+    await shop.relay().drain()
+    assert await shop.values() == [b"1", b"2"]
 
 
 @pytest.mark.long

@@ -199,6 +199,17 @@ async def test_locked_rows_are_appended_once_and_deleted_later(shop) -> None:
     assert (shop.row_count(), [row.id for row in shop.failed()]) == (1, [2])
 
 
+async def test_a_refused_row_that_is_locked_holds_its_key(shop) -> None:
+    table = shop.outbox.table
+    shop.add(bytes(700_000), b"held", key="k")
+    shop.add(b"other", key="l")
+    with shop.engine.begin() as locking:
+        locking.execute(table.select().where(table.c.id == 1).with_for_update())
+        assert await shop.relay().drain() == 1
+    assert await shop.relay().drain() == 0
+    assert [row.is_refused for row in shop.failed()] == [True, False]
+
+
 @pytest.mark.slow
 async def test_too_many_locked_rows_are_reported(shop, monkeypatch) -> None:
     monkeypatch.setattr("quorumlog.outbox.work._MARKER_ROWS", 2)

@@ -62,7 +62,8 @@ class FailedRow(NamedTuple):
 
     Attributes:
         is_refused: the relay does not try it again before ``Outbox.retry``. False: the row waits
-            for its topic, its partition, a permission or the feature level.
+            for its topic, its partition, a permission, the feature level, or a refused row of its
+            key.
     """
 
     id: int
@@ -168,7 +169,8 @@ class Outbox(KeepsFormerNames):
             codec: encodes the value, for example ``quorumlog.JSON``.
 
         Raises:
-            InvalidArgument, RecordTooLarge: no row was added.
+            InvalidArgument, RecordTooLarge: no row was added. That includes a connection in
+                autocommit mode without an open transaction, such as Django's outside ``atomic``.
         """
         with hooks.tracer.create(topic, headers) as span:
             row = _row(topic, value, key, span.stamp(headers), timestamp, codec)
@@ -219,9 +221,9 @@ class Outbox(KeepsFormerNames):
                     "database must be a SQLAlchemy AsyncSession or AsyncConnection, not "
                     f"{type(database).__name__}: without asyncio, use `add`"
                 )
-            if getattr(database, "autoflush", False):
-                await database.flush()  # type: ignore[union-attr]  # only sessions have both
-            await database.execute(self.table.insert(), row)
+            # An `async_scoped_session` has no `run_sync`, and returns its session when called.
+            target = database() if callable(database) else database
+            await target.run_sync(lambda each: self._statements(each).insert(row))
 
     def failed(self, database: Database, limit: int = 1000) -> list[FailedRow]:
         """Return the oldest rows that the relay could not append."""
@@ -229,7 +231,8 @@ class Outbox(KeepsFormerNames):
         return [FailedRow(id, topic, error, bool(refused)) for id, topic, error, refused in rows]
 
     def retry(self, database: Database, ids: Iterable[int] | None = None) -> None:
-        """Let the relay try these refused rows again, or all of them. The caller commits."""
+        """Let the relay try these refused rows again, or all of them, and then the rows that wait
+        behind them. The caller commits."""
         self._statements(database).retry(None if ids is None else [*map(argument, ids)])
 
     def discard(self, database: Database, ids: Iterable[int]) -> None:

@@ -7,11 +7,14 @@ database can use an id again, for example after TRUNCATE.
 
 The relay *marks* a row that has failed with its error. Such a row *waits* if its topic or partition
 may accept it later. Otherwise it is *refused*, and stays until the program retries or discards it.
+The later rows of its topic and key are *held*: their error names the refused row, and they are not
+listed while that is refused.
 """
 
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sql
@@ -31,9 +34,15 @@ _MARKED_ROWS: Final = 200
 """Of one statement, which has four parameters for each row."""
 _ERROR_CHARACTERS: Final = 2000
 _INSUFFICIENT_PRIVILEGE: Final = "42501"
+_HELD_BY: Final = "an earlier row of its key is refused: retry or discard row "
+"""The error of a held row, before the id of the refused one."""
+_KEY_BYTES: Final = 1024
+"""Keys that agree in this many bytes count as one, because a listing has all refused keys."""
 
 RowId = tuple[int, str]
 """The columns ``id`` and ``uuid``."""
+Key = tuple[str, bytes]
+"""A topic, and the start of a record's key."""
 
 
 class Row(NamedTuple):
@@ -49,6 +58,22 @@ class Row(NamedTuple):
     @property
     def row_id(self) -> RowId:
         return self.id, self.uuid
+
+    @property
+    def key(self) -> Key | None:
+        return None if self.record_key is None else _key_of(self.topic, self.record_key)
+
+
+class Listing(NamedTuple):
+    """The oldest rows, as one statement has seen them.
+
+    Attributes:
+        rows: those that are neither refused nor held, with their topics.
+        refused: the id of the first refused row of each key, as far as ``rows`` reach.
+    """
+
+    rows: list[tuple[RowId, str]]
+    refused: dict[Key, int]
 
 
 class Batch(NamedTuple):
@@ -74,6 +99,8 @@ class Rows:
         self._run = database.run
         self._has_transactions = database.has_transactions
         self._may_lock = True
+        self._refused_count = 0
+        """The refused rows in the last listing. The next one leaves room for as many."""
 
     async def identity(self) -> str:
         """Return the random name of this outbox. The first call chooses it."""
@@ -99,12 +126,12 @@ class Rows:
 
     async def oldest(
         self, without_topics: Collection[str], without_errors: Collection[str], last_id: int | None
-    ) -> list[tuple[RowId, str]]:
-        """List rows with their topics, in the order of the ids, up to ``last_id`` and without
-        refused rows.
+    ) -> Listing:
+        """List rows in the order of the ids, up to ``last_id``.
 
         It always begins at the lowest id, because a row can commit after one with a higher id. It
-        is one statement, so that it lists no row without the earlier ones of its transaction.
+        is one statement, so that it lists no row without the earlier ones of its transaction, and
+        misses no refused row that is retried meanwhile.
 
         Args:
             without_topics: the topics that wait.
@@ -113,23 +140,55 @@ class Rows:
         """
         columns = self._table.c
 
-        def work(connection: sql.Connection) -> list[tuple[RowId, str]]:
-            query = sql.select(columns.id, columns.uuid, columns.topic).where(~columns.is_refused)
+        def work(connection: sql.Connection) -> Listing:
+            conditions = [self._is_not_held]
             if last_id is not None:
-                query = query.where(columns.id <= last_id)
+                conditions.append(columns.id <= last_id)
             if without_topics:
-                query = query.where(columns.topic.not_in(_literals(without_topics)))
+                conditions.append(columns.topic.not_in(_literals(without_topics)))
             if without_errors:
                 error: sql.ColumnElement[Any] = columns.error
                 if connection.dialect.name in by_id.MYSQL:
                     error = sql.cast(error, sql.LargeBinary)  # it would ignore the case of topics
-                query = query.where(
-                    columns.error.is_(None) | error.not_in(_literals(without_errors))
-                )
-            found = connection.execute(query.order_by(columns.id).limit(_LISTED_ROWS)).all()
-            return [((id, row_uuid), topic) for id, row_uuid, topic in found]
+                conditions.append(columns.error.is_(None) | error.not_in(_literals(without_errors)))
+            return self._listing(connection, conditions)
 
         return await self._run(work)
+
+    @cached_property
+    def _is_not_held(self) -> sql.ColumnElement[bool]:
+        """The refused row is looked up by its id, because the table has no index of keys."""
+        error, other = self._table.c.error, self._table.alias("refused")
+        named_id = sql.cast(sql.func.substr(error, len(_HELD_BY) + 1), sql.BigInteger)
+        refused = sql.select(other.c.id).where(other.c.id == named_id, other.c.is_refused)
+        return sql.case((error.like(f"{_HELD_BY}%"), refused.scalar_subquery())).is_(None)
+
+    def _listing(
+        self, connection: sql.Connection, conditions: Sequence[sql.ColumnElement[bool]]
+    ) -> Listing:
+        columns = self._table.c
+        if self._refused_count:
+            # An idle relay must not load the refused keys at each poll.
+            any_row = sql.select(columns.id).where(*conditions, ~columns.is_refused).limit(1)
+            if connection.scalar(any_row) is None:
+                return Listing([], {})
+        start = sql.func.substr(columns.record_key, 1, _KEY_BYTES, type_=columns.record_key.type)
+        refused_key = sql.case((columns.is_refused, start))
+        query = sql.select(columns.id, columns.uuid, columns.topic, columns.is_refused, refused_key)
+        query = query.where(*conditions, ~columns.is_refused | columns.record_key.is_not(None))
+        while True:
+            limit = _LISTED_ROWS + self._refused_count
+            found = connection.execute(query.order_by(columns.id).limit(limit)).all()
+            listing = Listing([], {})
+            for id, row_uuid, topic, is_refused, key in found:
+                if is_refused:
+                    # SQLite gives NULL for the start of an empty key.
+                    listing.refused.setdefault(_key_of(topic, key or b""), id)
+                else:
+                    listing.rows.append(((id, row_uuid), topic))
+            self._refused_count = len(found) - len(listing.rows)
+            if listing.rows or len(found) < limit:
+                return listing
 
     async def unmarked(self, topics: Collection[str], limit: int) -> list[tuple[RowId, str]]:
         """List the oldest rows of ``topics`` that have no error."""
@@ -161,7 +220,9 @@ class Rows:
                     break
                 covered += 1
             query = sql.select(*(columns[name] for name in Row._fields)).order_by(columns.id)
-            query = query.where(self._has_id_in(ids[:covered]), ~columns.is_refused)
+            # A row that another relay has refused since the listing is read too, and fails again.
+            # Without it, the later rows of its key would overtake it.
+            query = query.where(self._has_id_in(ids[:covered]))
             wanted = set(rows)
             selected = (Row(*row) for row in connection.execute(query).all())
             found = [row for row in selected if (row.id, row.uuid) in wanted]
@@ -236,6 +297,16 @@ class Rows:
                 raise
         self._may_lock = False
         return await self._run(work)
+
+
+def held_by(refused_id: int) -> str:
+    """Return the error of the rows that wait behind a refused row."""
+    return f"{_HELD_BY}{refused_id}"
+
+
+def _key_of(topic: str, key: object) -> Key:
+    # In SQLite, a row that another program has written can have any type in the column.
+    return topic, (key if isinstance(key, bytes) else str(key).encode())[:_KEY_BYTES]
 
 
 def _can_skip_locked(dialect: sql.Dialect) -> bool:

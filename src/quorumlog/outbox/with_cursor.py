@@ -18,11 +18,15 @@ import inspect
 import re
 import sys
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from typing import Any, Final, NamedTuple, Protocol
 
-from quorumlog._base.runtime.sql_drivers import mysql_error_number, mysql_may_have_changes
+from quorumlog._base.runtime.sql_drivers import (
+    commits_alone,
+    mysql_error_number,
+    mysql_may_have_changes,
+)
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 
@@ -119,6 +123,7 @@ class CursorStatements:
         values = {name: value for name, value in row.items() if value is not None}
         values["uuid"] = uuid.uuid4().hex
         with self._driver() as driver:
+            self._require_transaction(driver)
             form = _PLACEHOLDERS[driver.paramstyle]
             marks = (form.format(name=name, number=number) for number, name in enumerate(values, 1))
             driver.execute(
@@ -126,6 +131,23 @@ class CursorStatements:
                 f"VALUES ({', '.join(marks)})",
                 values if "{name}" in form else tuple(values.values()),
             )
+
+    def _require_transaction(self, driver: "_Driver") -> None:
+        connection = driver.connection() or self._database
+        if driver.dialect == "sqlite":
+            no_change = f"DELETE FROM {self._table(driver)} WHERE 0"
+            is_alone = sqlite_commits_alone(connection, lambda: driver.execute(no_change))
+        else:
+            is_alone = commits_alone(driver.dialect, connection, driver.query)
+        if not is_alone:
+            return
+        if driver.package == "django":
+            raise outside_transaction(
+                f"in `with transaction.atomic(using={driver.django_alias()!r}):`"
+            )
+        if driver.package == "psycopg":
+            raise outside_transaction("in `with connection.transaction():`")
+        raise outside_transaction("between BEGIN and COMMIT, or with autocommit off")
 
     def failed(self, limit: int) -> Sequence[Sequence[Any]]:
         with self._driver() as driver:
@@ -185,7 +207,14 @@ class _Driver:
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
-        self.dialect, self.paramstyle = _conventions_of(cursor)
+        self.package, self.dialect, self.paramstyle = _conventions_of(cursor)
+
+    def connection(self) -> Any:
+        """The driver's own connection, or None. pg8000 warns if a cursor is asked for it."""
+        return None if self.package == "pg8000" else getattr(self._cursor, "connection", None)
+
+    def django_alias(self) -> str:
+        return str(self._cursor.db.alias)
 
     def execute(self, statement: str, *values: object) -> None:
         result = self._cursor.execute(statement, *values)
@@ -226,6 +255,25 @@ class _Driver:
         return f"`{name}`" if self.dialect == "mysql" else f'"{name}"'
 
 
+def sqlite_commits_alone(connection: Any, change_nothing: Callable[[], object]) -> bool:
+    """Whether SQLite would commit an INSERT at once.
+
+    In its default mode, sqlite3 begins a transaction only before a change. So ``change_nothing``
+    runs one that affects no row, which shows the result of all modes and wrappers.
+    """
+    if getattr(connection, "in_transaction", True):
+        return False
+    change_nothing()
+    return not connection.in_transaction
+
+
+def outside_transaction(place: str) -> InvalidArgument:
+    return InvalidArgument(
+        "the connection is in autocommit mode and has no open transaction, so the record would "
+        f"commit without your other changes: make them and add the record {place}"
+    )
+
+
 def creating_would_commit(table: str) -> InvalidArgument:
     return InvalidArgument(
         f"the table {table} does not exist, and MySQL and MariaDB would commit the open "
@@ -242,20 +290,22 @@ def unsupported(database: object) -> InvalidArgument:
     )
 
 
-def _conventions_of(cursor: Any) -> tuple[str, str]:
-    """Return the dialect, or the name of an unknown driver, and the ``paramstyle``."""
+def _conventions_of(cursor: Any) -> tuple[str, str, str]:
+    """Return the package of the driver, its dialect, and its ``paramstyle``. The dialect of an
+    unknown driver is the name of its package."""
     if vendor := getattr(getattr(cursor, "db", None), "vendor", None):
-        return vendor, "format"  # Django translates it for each driver
+        return "django", vendor, "format"  # Django translates it for each driver
     for kind in _classes_behind(cursor):
         module, package = kind.__module__, kind.__module__.partition(".")[0]
         if (package, kind.__name__) == ("psycopg", "RawCursor"):
-            return "postgresql", "numeric_dollar"
+            return package, "postgresql", "numeric_dollar"
         # The `paramstyle` is an attribute of the class's module, or of a package above it.
         while module:
             style = getattr(sys.modules.get(module), "paramstyle", "")
             if style in _PLACEHOLDERS:
                 # A cursor of pg8000 can have its own.
-                return _DIALECTS.get(package, package), getattr(cursor, "paramstyle", None) or style
+                style = getattr(cursor, "paramstyle", None) or style
+                return package, _DIALECTS.get(package, package), style
             module = module.rpartition(".")[0]
     raise InvalidArgument(
         f"{type(cursor).__name__} is no cursor of a module with a `paramstyle`: pass a connection "

@@ -25,9 +25,13 @@ except ImportError as error:
     ) from error
 from sqlalchemy.orm import Session, scoped_session
 
-from quorumlog._base.runtime.sql_drivers import mysql_may_have_changes
+from quorumlog._base.runtime.sql_drivers import commits_alone, mysql_may_have_changes
 from quorumlog.outbox import by_id
-from quorumlog.outbox.with_cursor import creating_would_commit
+from quorumlog.outbox.with_cursor import (
+    creating_would_commit,
+    outside_transaction,
+    sqlite_commits_alone,
+)
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 
 DATABASES: Final = (sql.Connection, Session, scoped_session)
@@ -91,9 +95,7 @@ class SqlAlchemyStatements:
         self._identity = identity
 
     def create_tables(self) -> None:
-        database = self._database
-        if not isinstance(database, sql.Connection):
-            database = database.connection(bind_arguments={"clause": self._table})
+        database = self._connection_for(self._table)
         tables = [self._table, self._identity]
         is_mysql = database.dialect.name in by_id.MYSQL
         # In MySQL, CREATE TABLE would commit the program's changes. So only check that they exist.
@@ -106,12 +108,35 @@ class SqlAlchemyStatements:
         self._table.metadata.create_all(database, tables)
 
     def insert(self, row: Mapping[str, object]) -> None:
-        database = self._database
+        database, insert = self._database, self._table.insert()
+        # Before the flush, which would commit the changes of the session.
+        self._require_transaction(self._connection_for(insert))
         if not isinstance(database, sql.Connection) and database.autoflush:
             # The row gets its id after the session has locked what it changes, so that records
             # about one object are in the order of their transactions.
             database.flush()
-        database.execute(self._table.insert(), row)
+        database.execute(insert, row)
+
+    def _connection_for(self, clause: sql.ClauseElement) -> sql.Connection:
+        if isinstance(self._database, sql.Connection):
+            return self._database
+        return self._database.connection(bind_arguments={"clause": clause})
+
+    def _require_transaction(self, connection: sql.Connection) -> None:
+        """With AUTOCOMMIT, SQLAlchemy reports transactions that the database does not have."""
+        dialect, pooled = connection.dialect, connection.connection
+        # asyncpg has no such mode. SQLAlchemy's adapter keeps it, and begins the transactions.
+        driver = (
+            pooled.dbapi_connection if dialect.driver == "asyncpg" else pooled.driver_connection
+        )
+        if dialect.name == "sqlite":
+            is_alone = sqlite_commits_alone(
+                driver, lambda: connection.execute(self._table.delete().where(sql.false()))
+            )
+        else:
+            is_alone = commits_alone(dialect.name, driver, partial(_rows_of, connection))
+        if is_alone:
+            raise outside_transaction("on a connection whose isolation_level is not AUTOCOMMIT")
 
     def failed(self, limit: int) -> Sequence[Sequence[Any]]:
         columns = self._table.c

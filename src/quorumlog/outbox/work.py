@@ -15,6 +15,7 @@ pause. The lock of the relays only keeps them from doing the same work.
 A row that cannot be appended is *marked* with the error, in its column ``error``; that has nothing
 to do with the marker. If its topic or partition may accept it later, the row *waits*
 (:mod:`.waiting`). Otherwise it is *refused*, and stays until the program retries or discards it.
+The later rows of its key are *held* until then, so that none overtakes it.
 
 An *outbox* is an SQL table, into which a program inserts records as a part of its own transactions.
 A *relay* runs in a client, and creates one :class:`RelayRun` at each start. It calls ``step`` for
@@ -40,7 +41,7 @@ from quorumlog.errors import (
 )
 from quorumlog.outbox.database import failure
 from quorumlog.outbox.outbox import headers_and_time
-from quorumlog.outbox.rows import Row, RowId, Rows
+from quorumlog.outbox.rows import Key, Row, RowId, Rows, held_by
 from quorumlog.outbox.waiting import CHECK_S, REJECTIONS, Waiting, delay_of, needs_level
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.tracing import hooks
@@ -79,6 +80,10 @@ class RelayRun:
         self._listed_count = 0
         self._locked_count = 0
         """The number of listed rows that have failed, but were locked and could not be marked."""
+        self._refused: dict[Key, int] = {}
+        """The id of the first refused row of each key, at the last listing or since."""
+        self._unmarked: set[int] = set()
+        """The ids of the rows that were refused since the last listing, but were locked."""
         self._next_marks_s = 0.0
 
     async def close(self) -> None:
@@ -119,7 +124,8 @@ class RelayRun:
         self._waiting.release()
         await self._mark_later_rows()
         delays = [*map(delay_of, self._waiting.partitions)]
-        oldest = await self._rows.oldest([*self._waiting.topics], delays, last_id)
+        oldest, self._refused = await self._rows.oldest([*self._waiting.topics], delays, last_id)
+        self._unmarked.clear()
         appended = set(self._undeleted)
         self._listed.extend((row_id, topic) for row_id, topic in oldest if row_id not in appended)
         self._listed_count = len(self._listed)
@@ -164,8 +170,12 @@ class RelayRun:
         accepted: list[Row] = []
         invalid: dict[Row, QuorumlogError] = {}
         delayed: dict[RowId, str] = {}
+        held: dict[RowId, int] = {}
         with_times: set[str] = set()
         for row in batch:
+            if (refused_id := self._refused_before(row)) is not None:
+                held[row.row_id] = refused_id
+                continue
             topic, key = row.topic, row.record_key
             # The transaction chooses it, unless some partition of the topic has to be avoided.
             partition = None
@@ -187,12 +197,14 @@ class RelayRun:
                 )
             except InvalidArgument as error:
                 invalid[row] = error
+                self._hold_key(row)
             else:
                 outgoing.forward(topic, headers)
                 accepted.append(row)
                 if time_ms is not None:
                     with_times.add(topic)
         await self._refuse(invalid)
+        await self._mark_held(held)
         self._locked_count += len(await self._rows.mark(delayed))
         if not accepted:
             return
@@ -262,7 +274,9 @@ class RelayRun:
         texts = {row.row_id: str(error) for row, error in errors.items()}
         locked = await self._rows.mark(texts, is_refused=True)
         self._locked_count += len(locked)
+        self._unmarked.update(id for id, _ in locked)
         for row in errors:
+            self._hold_key(row)
             if row.row_id not in locked:
                 _log.error(
                     "outbox_row_refused",
@@ -271,3 +285,20 @@ class RelayRun:
                     topic=row.topic,
                     error=texts[row.row_id],
                 )
+
+    def _hold_key(self, refused: Row) -> None:
+        if (key := refused.key) is not None:
+            self._refused[key] = min(refused.id, self._refused.get(key, refused.id))
+
+    def _refused_before(self, row: Row) -> int | None:
+        """Return the id of an earlier row of the same key that is refused."""
+        key = row.key if self._refused else None
+        refused_id = None if key is None else self._refused.get(key)
+        return refused_id if refused_id is not None and refused_id < row.id else None
+
+    async def _mark_held(self, held: Mapping[RowId, int]) -> None:
+        """Name the refused row in each row that waits behind it. If the refused row was locked,
+        these rows will be listed again with it, and so count as locked too."""
+        errors = {row: held_by(id) for row, id in held.items() if id not in self._unmarked}
+        locked = await self._rows.mark(errors)
+        self._locked_count += len(held) - len(errors) + len(locked)

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import pytest
 from django.core.management import call_command
 from django.db import connection, connections, transaction
 from django.test import TestCase, TransactionTestCase
@@ -38,7 +39,8 @@ class WithMigrations(TransactionTestCase):
         call_command("migrate", "quorumlog", "zero")
         assert connection.introspection.table_names() == ["django_migrations"]
         outbox.create_tables(connection)
-        outbox.add(connection, "t", b"v")
+        with transaction.atomic():
+            outbox.add(connection, "t", b"v")
         call_command("migrate")
         assert OutboxRow.objects.count() == 1
 
@@ -48,6 +50,14 @@ class WithCommits(TransactionTestCase):
 
     def setUp(self):
         assert not OutboxRow.objects.exists()
+
+    def test_a_row_outside_atomic_is_refused(self):
+        with pytest.raises(quorumlog.InvalidArgument, match=r"atomic.using='default'"):
+            outbox.add(connection, "t", b"v")
+        with transaction.atomic(), pytest.raises(quorumlog.InvalidArgument, match="'other'"):
+            outbox.add(connections["other"], "t", b"v")
+        assert not OutboxRow.objects.exists()
+        assert not OutboxRow.objects.using("other").exists()
 
     def test_only_committed_rows_are_relayed(self):
         binary = bytes(range(256))
@@ -60,9 +70,11 @@ class WithCommits(TransactionTestCase):
                 outbox.add(cursor, "t", b"cursor")
         with transaction.atomic():
             outbox.add(connection, "t", b"rolled back")
-            outbox.add(connections["other"], "t", b"other")
+            with transaction.atomic(using="other"):
+                outbox.add(connections["other"], "t", b"other")
             transaction.set_rollback(True)
-        outbox.add(connection, "missing", b"v")
+        with transaction.atomic():
+            outbox.add(connection, "missing", b"v")
         with quorumlog.connect("memory:") as client:
             client.create_topic("t")
             assert Relay(outbox, connection, client).drain() == 2

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+_NO_ACTIVE_TRANSACTION: Final = "25P01"
 _MYSQL_TRANSACTION_IN_PROGRESS: Final = 1568
 _MYSQL_COUNTERS_OF_CHANGES: Final = (
     "SHOW SESSION STATUS WHERE Value <> '0' "
@@ -91,11 +92,46 @@ def mysql_may_have_changes(query: Callable[[str], Sequence[object]]) -> bool:
     that the connection has changed rows at some time, but not whether that was in this transaction.
     ``query`` runs a statement and returns its rows.
     """
+    return _mysql_has_transaction(query) and bool(query(_MYSQL_COUNTERS_OF_CHANGES))
+
+
+def commits_alone(dialect: str, connection: Any, query: Callable[[str], Sequence[object]]) -> bool:
+    """Whether a statement would commit at once: autocommit is on, and no transaction is open.
+
+    This is for other databases than SQLite. ``connection`` is the driver's, or None if it is out
+    of reach. Unless that has autocommit off, ``query`` asks the server, because drivers do not
+    all know of a ``BEGIN``, and some send theirs only with the first statement.
+    """
+    get = getattr(connection, "get_autocommit", None)
+    autocommit = get() if get is not None else getattr(connection, "autocommit", None)
+    if autocommit is False:
+        return False
+    if dialect == "postgresql":
+        return not _postgresql_has_transaction(query)
+    if dialect in ("mysql", "mariadb"):
+        is_on = autocommit is True or bool(query("SELECT 1 FROM DUAL WHERE @@autocommit"))
+        return is_on and not _mysql_has_transaction(query)
+    return autocommit is True  # PEP 249 has it off, unless a driver says otherwise
+
+
+def _postgresql_has_transaction(query: Callable[[str], Sequence[object]]) -> bool:
+    try:
+        query("SAVEPOINT quorumlog_probe")
+    except Exception as error:
+        # Django raises an error of its own from the driver's.
+        if _NO_ACTIVE_TRANSACTION not in (sqlstate(error), sqlstate(error.__cause__ or error)):
+            raise
+        return False
+    query("RELEASE SAVEPOINT quorumlog_probe")
+    return True
+
+
+def _mysql_has_transaction(query: Callable[[str], Sequence[object]]) -> bool:
     try:
         # Not all drivers show an open transaction, but both servers refuse this during one.
         query("SET TRANSACTION READ WRITE")
     except Exception as error:
         if mysql_error_number(error) != _MYSQL_TRANSACTION_IN_PROGRESS:
             raise
-        return bool(query(_MYSQL_COUNTERS_OF_CHANGES))
+        return True
     return False
