@@ -121,9 +121,9 @@ def test_floats_that_python_writes_are_kept(consumer_of):
 
 
 def test_integers_beyond_64_bits_fit_decimals_and_floats(consumer_of):
-    consumer = consumer_of([b'{"d":%d,"f":%d}' % (10**25 + 1, 10**25), b'{"d":1.5}'])
+    consumer = consumer_of([b'{"d":%d,"f":%d}' % (10**25 + 1, 2**80), b'{"d":1.5}'])
     found = fields(consumer, schema={"d": pa.decimal128(38, 2), "f": "float64"})
-    assert found == {"d": [Decimal(10**25 + 1), Decimal("1.5")], "f": [1e25, None]}
+    assert found == {"d": [Decimal(10**25 + 1), Decimal("1.5")], "f": [2**80, None]}
 
 
 @pytest.mark.parametrize("value", [b'"1.5"', b'"NaN"', b"true", b"[1]"])

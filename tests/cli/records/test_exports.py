@@ -8,6 +8,7 @@ import shlex
 from decimal import Decimal
 from itertools import islice
 
+import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -37,6 +38,20 @@ def small_chunks(monkeypatch):
     monkeypatch.setattr("quorumlog._shared.arrow.frames.CHUNK_BYTES", 1)
     monkeypatch.setattr("quorumlog._shared.arrow.frames.SAMPLE_BYTES", 1)
     monkeypatch.setattr("quorumlog.cli.files.export.parquet.ROW_GROUP_BYTES", 1)
+
+
+def test_pandas_reads_the_large_integers_of_an_export_exactly(cluster, small_chunks):
+    store(cluster, '{"id":1}', '{"id":9007199254740993}', "{}")
+    frame = pd.read_parquet(io.BytesIO(export(cluster, *PARQUET_FIELDS).data))
+    assert frame["id"].tolist() == [1, 2**53 + 1, pd.NA]
+
+
+def test_pandas_does_not_round_the_nested_integers_of_an_export(cluster, small_chunks):
+    store(cluster, '{"user":{"id":1}}', '{"user":{"id":9007199254740993}}', "{}")
+    data = export(cluster, *PARQUET_FIELDS).data
+    with pytest.raises(TypeError, match="dtype_backend"):
+        pd.read_parquet(io.BytesIO(data))
+    assert pd.read_parquet(io.BytesIO(data), dtype_backend="pyarrow")["user"][1]["id"] == 2**53 + 1
 
 
 def test_csv_says_once_that_it_escapes_and_how_to_turn_that_off(cluster):

@@ -3,7 +3,8 @@
 Almost no decimal fraction is exactly a float, not even 0.1. So a float *holds* a number if it can
 be printed as that number again: either with the fewest digits, or with as many digits as the number
 has. 0.1 and 0.10000000000000001 are held by the same float64. 99999999999999.99 is held by none:
-the nearest one prints as 99999999999999.98.
+the nearest one prints as 99999999999999.98. An integer, which has neither a point nor an exponent,
+may be an id, so only an equal float holds it.
 
 The conversion of JSON values to Arrow columns must not change a number silently. It calls
 :func:`float64_holds` when it infers the type of a column, and :func:`to_float` for a value whose
@@ -34,6 +35,8 @@ def float64_holds(text: str) -> bool:
     if len(text) <= SAFE_DIGITS and "e" not in text and "E" not in text:
         return True
     number = float(text)
+    if _is_integer(text):
+        return Decimal(text) == Decimal.from_float(number)
     return repr(number) == text or _prints_as(number, repr(number), text)
 
 
@@ -46,10 +49,16 @@ def to_float(text: str, bits: int) -> float | None:
     with np.errstate(over="ignore", under="ignore"):
         narrow = _NARROW_TYPES[bits](number)
     widened = float(narrow)
+    if _is_integer(text):
+        return widened if Decimal(text) == Decimal.from_float(widened) else None
     # Python prints a float32 with the digits of the equal float64: 0.10000000149011612.
     if _prints_as(widened, str(narrow), text) or _prints_as(widened, repr(widened), text):
         return widened
     return None
+
+
+def _is_integer(text: str) -> bool:
+    return text.lstrip("-").isdigit()
 
 
 def _prints_as(number: float, shortest: str, text: str) -> bool:
@@ -74,7 +83,8 @@ def _may_be_a_printed_float(text: str) -> bool:
     the float but is not the nearest one. pandas prints further digits, and may round the last one
     the wrong way. Only the user can tell such a number from an amount.
     """
-    if text.lstrip("-").isdigit():
+    whole, _, fraction = text.partition(".")
+    if _is_integer(whole) and not fraction.strip("0"):
         return False
     if not sys.float_info.min <= abs(float(text)) <= sys.float_info.max:
         return False

@@ -17,6 +17,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 from types import SimpleNamespace
@@ -30,6 +31,7 @@ from quorumlog._base.runtime.json_fields import column_names
 from quorumlog._base.runtime.threads import ThreadPool, to_thread
 from quorumlog._shared.arrow.json_columns import FIRST_ROWS, JsonColumns, MisfitRow
 from quorumlog._shared.arrow.one_pass import OnePassReader
+from quorumlog._shared.arrow.pandas_types import PandasTypes
 from quorumlog._shared.arrow.record_arrays import (
     HEADERS,
     Numbers,
@@ -254,6 +256,8 @@ class _JsonStage:
         self._queue: deque[_Piece] = deque()
         self._is_sampling = infers
         self._sample_bytes = 0
+        self._pandas: PandasTypes | None = None
+        """Chosen from the pieces in the queue, before the first of them leaves it."""
 
     def add(self, chunk: _Chunk, rows: pa.RecordBatch, is_last: bool) -> Iterator[pa.RecordBatch]:
         """Queue the ``rows`` of ``chunk``, and yield the record batches that are complete."""
@@ -266,9 +270,12 @@ class _JsonStage:
         self._parse_ahead()
         # The pieces that stay keep the threads busy while the caller reads the next chunk.
         while len(self._queue) > (0 if is_last else self._thread_count):
+            if self._pandas is None:
+                schema = self._columns.schema
+                self._pandas = PandasTypes(schema, self._queued_fields(), is_whole=is_last)
             piece = self._queue.popleft()
             self._parse_ahead()
-            yield from self._record_batches(piece)
+            yield from self._record_batches(piece, self._pandas)
         if is_last:
             self._threads.shutdown()
 
@@ -333,17 +340,28 @@ class _JsonStage:
         except MisfitRow as misfit:
             raise piece.chunk.error(piece.chunk_rows, misfit) from None
 
-    def _record_batches(self, piece: _Piece) -> Iterator[pa.RecordBatch]:
+    def _queued_fields(self) -> Iterator[pa.RecordBatch]:
+        with suppress(MisfitRow):  # it is raised again after the rows before it
+            for piece in self._queue:
+                parsed = piece.parsed()
+                if parsed is None:
+                    yield from self._columns.tables(piece.rows["value"], is_preview=True)
+                else:
+                    yield parsed
+
+    def _record_batches(self, piece: _Piece, pandas: PandasTypes) -> Iterator[pa.RecordBatch]:
         """Yield the rows of ``piece`` with their fields. Python parses them if pyarrow could
         not."""
-        rows, parsed = piece.rows, piece.parsed()
-        if parsed is not None:
-            yield with_fields(rows, parsed)
-            return
+        start, parsed = piece.start, piece.parsed()
         try:
-            for fields in self._columns.parse_slowly(rows["value"], piece.start):
-                yield with_fields(rows[: len(fields)], fields)
-                rows = rows[len(fields) :]
+            parts: Iterable[pa.RecordBatch] = [parsed]
+            if parsed is None:
+                parts = self._columns.parse_slowly(piece.rows["value"], start)
+            for fields in parts:
+                pandas.check(fields, start)
+                rows = piece.chunk_rows[start : start + len(fields)]
+                yield pandas.described(with_fields(rows, fields))
+                start += len(fields)
         except MisfitRow as misfit:
             raise piece.chunk.error(piece.chunk_rows, misfit) from None
 

@@ -128,14 +128,21 @@ class JsonColumns:
             yield slice(start, start + count)
             start += count
 
-    def tables(self, values: pa.Array) -> Iterator[pa.RecordBatch]:
-        """The rows of any number of values, in pieces, after :meth:`freeze`. Raises MisfitRow."""
+    def tables(self, values: pa.Array, *, is_preview: bool = False) -> Iterator[pa.RecordBatch]:
+        """The rows of any number of values, in pieces, after :meth:`freeze`. Raises MisfitRow.
+
+        With ``is_preview``, the values will be read again. The inferred types then do not see
+        them, because they would remember a misfit, and blame an earlier value for it.
+        """
         for piece in self.pieces(values):
             batch = self.quick_parser.parse(values[piece])
-            if batch is None:
-                yield from self.parse_slowly(values[piece], piece.start)
-            else:
+            if batch is not None:
                 yield batch
+            elif is_preview:
+                documents = self._documents(values[piece], piece.start, checks_types=False)
+                yield from self._convert(list(documents), piece.start)
+            else:
+                yield from self.parse_slowly(values[piece], piece.start)
 
     def parse_slowly(self, values: pa.Array, first_row: int = 0) -> Iterator[pa.RecordBatch]:
         """The rows of one piece, converted by Python, after :meth:`freeze`. Raises MisfitRow."""

@@ -28,6 +28,7 @@ from quorumlog._shared.arrow.json_scalars import is_text
 from quorumlog._shared.arrow.record_arrays import array_of
 
 _MAX_DECIMAL_DIGITS: Final = 38
+_MAX_EXACT_IN_FLOAT32: Final = 2.0**24
 _WHOLE_YEARS_OF_NANOSECONDS: Final = range(1678, 2262)
 
 _BLOCK_BYTES: Final = 64 * 1024
@@ -185,7 +186,9 @@ def _fit_float32(floats: pa.ChunkedArray) -> bool:
     narrow = floats.cast(pa.float32())
     is_equal = pc.equal(narrow.cast(pa.float64()), floats)
     prints_equal = pc.equal(narrow.cast(pa.string()).cast(pa.float64()), floats)
-    return bool(pc.all(pc.or_(is_equal, prints_equal)).as_py())
+    # A larger one may have been written as an integer, which only an equal float holds.
+    is_small = pc.less(pc.abs(floats), _MAX_EXACT_IN_FLOAT32)
+    return bool(pc.all(pc.or_(is_equal, pc.and_(prints_equal, is_small))).as_py())
 
 
 class _NumberTexts:

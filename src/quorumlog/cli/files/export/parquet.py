@@ -18,6 +18,7 @@ import pyarrow.parquet as pq
 from quorumlog._base.quoting import shell_word
 from quorumlog._shared.arrow.frames import Frames, Part, with_fields
 from quorumlog._shared.arrow.json_columns import JsonColumns, MisfitRow
+from quorumlog._shared.arrow.pandas_types import PandasTypes
 from quorumlog.cli.files.export.fields import note_renamed, unfit_value
 from quorumlog.cli.files.export.output import Output, Write
 from quorumlog.cli.files.rows import Notify, shown
@@ -67,10 +68,15 @@ class ParquetFieldsOutput(Output):
         encoder = _Encoder()
         try:
             self._columns.learn_all(lambda: (rows["value"] for rows in self._spool.read()))
-            yield from encoder.add(self._converted())
+            pandas = PandasTypes(self._columns.schema, self._all_fields(), is_whole=True)
+            yield from encoder.add(map(pandas.described, self._converted()))
         except MisfitRow as misfit:
             raise _error_of(misfit, self._spool.last_read) from None
         yield encoder.finish()
+
+    def _all_fields(self) -> Iterator[pa.RecordBatch]:
+        for rows in self._spool.read():
+            yield from self._columns.tables(rows["value"])
 
     def _converted(self) -> Iterator[pa.RecordBatch]:
         """Yield the rows of the file. Tell the user of fields that are renamed or written as text,
