@@ -7,6 +7,7 @@ import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -90,6 +91,17 @@ def test_each_writer_refuses_a_value_that_its_codec_would_change(client: Client)
     with client.consumer("t", codec=codec, follow=False) as consumer:
         assert [record.value for record in consumer] == [refund] * 2
     assert [entry.value for entry in client.table("values", codec=codec).list()] == [refund]
+
+
+def test_a_codec_may_turn_a_number_into_a_float_but_not_round_it() -> None:
+    double = Codec(lambda value: struct.pack("d", value), lambda data: struct.unpack("d", data)[0])
+    floats = Codec(lambda value: json.dumps(value, default=float).encode(), json.loads)
+    for codec, value in [(double, 2**53), (double, Decimal("0.10")), (floats, [Decimal("0.1")])]:
+        assert encoded(codec, value) == codec.encode(value)
+    amount = Decimal("99999999999999.99")
+    for codec, value in [(double, 2**53 + 1), (double, amount), (floats, {"amount": amount})]:
+        with pytest.raises(InvalidArgument, match="rounded float"):
+            encoded(codec, value)
 
 
 def test_each_model_is_read_back_equal_or_refused_with_the_codec_of_the_guide() -> None:

@@ -63,6 +63,7 @@ def check_read_back(
     Args:
         may_convert: the codec may be meant to work in one direction only, or to return another
             type: for the value, or for objects in its lists and dicts, such as text for a UUID.
+            A number that becomes a float must keep its value all the same.
     """
     try:
         read = decode(data)
@@ -72,6 +73,7 @@ def check_read_back(
             return None
         raise Misfit(f"it could not be read back: {cause_of(error)}") from error
     if may_convert and not isinstance(value, type(read)):
+        _check_not_rounded(value, read)
         return read
     if not _has_equal_fields(value, read):
         # Objects may refer to each other, with no difference on the way.
@@ -143,6 +145,19 @@ def _compare(written: Any, read: Any, may_convert: bool) -> None:
             raise Misfit(
                 f"the {type(written).__name__} would be read back as {type(read).__name__}"
             )
+        _check_not_rounded(written, read)
+
+
+def _check_not_rounded(written: Any, read: Any) -> None:
+    """Raise Misfit if an integer or a decimal is read back as a float with another value."""
+    if type(read) is not float:
+        return
+    number = builtin(written)
+    if not isinstance(number, int | Decimal) or _is_nan(number) or number == read:
+        return
+    # No float equals Decimal("0.1"), but one is printed like that.
+    if isinstance(number, int) or number != Decimal(repr(read)):
+        raise Misfit(f"the {type(written).__name__} would be read back as a rounded float")
 
 
 def _field(instance: Any, name: str) -> Any:
