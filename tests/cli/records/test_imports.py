@@ -85,6 +85,8 @@ def advised_command(outcome):
 
 
 TIMED = ("--time-field", "at")
+SKIP = ("--last-line", "skip")
+IMPORT = ("--last-line", "import")
 BAD_LINES = {
     "not JSON": "{]\n",
     "no time": '{"n":0,"at":"soon"}\n',
@@ -273,14 +275,42 @@ def test_a_copy_with_a_corrected_row_is_refused_with_a_way_to_add_the_rest(topic
 
 
 @pytest.mark.parametrize("second", [[0, 1, 2, 3], [0, 9, 2], [1]])
-def test_a_snapshot_under_a_new_name_is_appended_whole_with_a_note(topic, second):
+def test_a_changed_copy_is_refused_unless_it_is_a_snapshot(topic, second):
     write("monday.jsonl", lines(range(3)))
     write("tuesday.jsonl", lines(second))
     topic.load("monday.jsonl", *TIMED)
     for options in (["--dry-run"], []):
         outcome = topic.load("tuesday.jsonl", *TIMED, *options)
-        assert (outcome.code, "imported file 'monday.jsonl'" in outcome.err) == (0, True)
+        assert (outcome.code, topic.numbers()) == (1, [0, 1, 2])
+        assert re.search("'monday.jsonl'.*--snapshot", outcome.err)
+    for _ in range(2):
+        assert topic.load("tuesday.jsonl", *TIMED, "--snapshot").code == 0
     assert topic.numbers() == [0, 1, 2, *second]
+
+
+@pytest.mark.parametrize("has_sample", [True, False], ids=["now", "release 0.3"])
+def test_a_grown_copy_continues_the_import_of_its_original_as_advised(topic, has_sample):
+    write("a.jsonl", lines(range(3)))
+    with pytest.MonkeyPatch.context() as patch:
+        if not has_sample:
+            patch.setattr(file_import, "details_entry", lambda id, details: {})
+        topic.load("a.jsonl", *TIMED)
+    write("copy.jsonl", lines(range(5)))
+    refused = topic.load("copy.jsonl", *TIMED)
+    assert "begins with all rows of" in refused.err
+    topic.load("copy.jsonl", *TIMED, *advised_skip(refused))
+    append("a.jsonl", lines(range(3, 7)))
+    topic.load("a.jsonl", *TIMED)
+    assert topic.numbers() == list(range(7))
+
+
+def test_a_changed_copy_is_recognized_however_much_it_has_grown(topic):
+    write("a.jsonl", lines(range(4)))
+    write("copy.jsonl", lines(range(1, 3000)))
+    assert "shares many rows" in topic.load("a.jsonl", "copy.jsonl", *TIMED).err
+    topic.load("a.jsonl", *TIMED)
+    assert "shares many rows with 'a.jsonl'" in topic.load("copy.jsonl", *TIMED).err
+    assert topic.numbers() == list(range(4))
 
 
 def test_a_corrected_copy_is_refused_after_rows_were_set_aside(topic):
@@ -293,8 +323,8 @@ def test_a_corrected_copy_is_refused_after_rows_were_set_aside(topic):
 
 def test_a_file_that_was_cut_off_is_named_in_the_result_and_its_whole_copy_continues(topic):
     write("a.jsonl", lines(range(3))[:-9])
-    assert "last line of a.jsonl is not imported" in topic.load("a.jsonl", *TIMED).out
-    assert json.loads(topic.load("a.jsonl", *TIMED, "--json").out)["waiting"] == ["a.jsonl"]
+    assert "last line of a.jsonl is not imported" in topic.load("a.jsonl", *TIMED, *SKIP).out
+    assert json.loads(topic.load("a.jsonl", *TIMED, *SKIP, "--json").out)["waiting"] == ["a.jsonl"]
     write("whole.jsonl", lines(range(3)))
     assert "waiting" not in json.loads(topic.load("whole.jsonl", *TIMED, "--json").out)
     assert topic.numbers() == [0, 1, 2]
@@ -364,13 +394,13 @@ def test_a_file_and_its_copy_in_one_command_are_refused(topic):
     assert "shares many rows with b.jsonl" in topic.load("a.jsonl", "b.jsonl", *TIMED).err
     assert topic.is_untouched()
     for name in ("a.jsonl", "b.jsonl"):
-        assert topic.load(name, *TIMED).out.startswith("9 records")
+        assert topic.load(name, *TIMED, "--snapshot").out.startswith("9 records")
     assert "already imported" in topic.load("a.jsonl", "b.jsonl", *TIMED).out
 
 
 def test_samples_tell_copies_from_other_files():
     def of(numbers):
-        return sample.extended((), (RecordData(b"%d" % n) for n in numbers))
+        return sample.extended((), (sample.hash_of(RecordData(b"%d" % n)) for n in numbers))
 
     assert sample.overlap(of(range(5000)), of(range(500, 6000)))
     assert sample.overlap(of(range(5000)), of(range(1000)))
@@ -438,28 +468,69 @@ def test_columns_in_the_path_become_fields(topic, writer):
 def test_half_a_line_of_json_waits_and_a_whole_one_needs_no_newline(topic):
     text = lines(range(3)).rstrip()
     write("a.jsonl", text[:-9])
-    assert "line 3 has no end yet" in topic.load("a.jsonl", *TIMED).err
+    assert "line 3 has no end yet" in topic.load("a.jsonl", *TIMED, *SKIP).err
     assert topic.numbers() == [0, 1]
     append("a.jsonl", text[-9:])
     assert topic.load("a.jsonl", *TIMED).err == ""
     assert topic.numbers() == [0, 1, 2]
 
 
-def test_a_file_that_was_cut_off_long_ago_is_refused(topic):
+def test_json_that_was_cut_off_is_refused(topic):
     write("a.jsonl", lines(range(3))[:-9])
-    os.utime("a.jsonl", (0, 0))
-    assert "line 3" in topic.load("a.jsonl", *TIMED).err
-    assert topic.is_untouched()
+    refused = topic.load("a.jsonl", *TIMED)
+    assert re.search("line 3.*the file ends within this line.*--last-line skip", refused.err)
+    assert (refused.code, topic.is_untouched()) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [[], ["--resume"], ["--input", "lines"], ["--input", "csv"], ["--input", "csv", "--no-resume"]],
+    ids=" ".join,
+)
+@pytest.mark.parametrize("choice", [SKIP, IMPORT], ids=" ".join)
+def test_a_last_line_that_may_be_cut_off_needs_a_choice(topic, options, choice):
+    write("a.txt", "n\n11\n2")
+    refused = topic.load("a.txt", *options)
+    assert (refused.code, topic.is_untouched()) == (1, True)
+    assert " ".join(choice) in refused.err
+    assert topic.load("a.txt", *options, *choice).code == 0
+    last = stored(topic.client, topic.name)[-1].value
+    assert re.sub(rb"\D", b"", last) == (b"2" if choice == IMPORT else b"11")
+
+
+def test_csv_from_a_pipe_may_be_cut_off_too_but_plain_lines_need_no_newline(topic):
+    assert "may be cut off" in topic.load("--input", "csv", stdin=b"n\n11\n2").err
+    assert topic.load(stdin=b"1\n2").code == 0
+    assert topic.load(*SKIP, stdin=b"3\n4").code == 0
+    assert topic.values() == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("data", "options"),
+    [
+        (b'n,m\n1,a\n2,"b,""c"""', ["--input", "csv"]),
+        ('n,m\n1,a\n2,"b"'.encode("utf-16"), ["--input", "csv"]),
+        (gzip.compress(b"n\n1\n2", mtime=0), ["--input", "csv"]),
+        (b'{"n":1}\n{"n":2}', []),
+        (b'k={"n":1}\nk={"n":2}', ["--key-sep", "="]),
+    ],
+    ids=["quoted", "utf-16", "gzip", "json", "keys"],
+)
+def test_a_last_line_that_shows_its_end_needs_no_newline(topic, data, options):
+    Path("a").write_bytes(data)
+    assert topic.load("a", *options).code == 0
+    assert topic.numbers() == [1, 2]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the writers of a file")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_half_a_cell_waits_while_the_file_is_open_or_known_to_grow(topic, encoding):
+def test_half_a_cell_waits_while_the_file_is_open(topic, encoding):
     with open("a.csv", "w", encoding=encoding) as file:
         print("m,n\n0,11\n0,2", end="", file=file, flush=True)
         assert "no end yet" in topic.load("a.csv", "--input", "csv").err
         file.write("2\n0,3")
-    assert "no end yet" in topic.load("a.csv", "--input", "csv").err
+    assert "may be cut off" in topic.load("a.csv", "--input", "csv").err
+    assert "no end yet" in topic.load("a.csv", "--input", "csv", *SKIP).err
     assert topic.numbers() == [11, 22]
     with open("a.csv", "a", encoding=encoding) as file:
         file.write("\n")
@@ -469,7 +540,8 @@ def test_half_a_cell_waits_while_the_file_is_open_or_known_to_grow(topic, encodi
 
 def test_a_last_row_that_looked_finished_can_be_appended_again(topic):
     write("a.csv", "m,n\n0,11\n0,2")
-    assert topic.load("a.csv", "--input", "csv").err == ""
+    assert topic.load("a.csv", "--input", "csv", *IMPORT).err == ""
+    assert "already imported" in topic.load("a.csv", "--input", "csv").out
     append("a.csv", "2\n0,33\n")
     skip = advised_skip(topic.load("a.csv", "--input", "csv"), position=1)
     topic.load("a.csv", "--input", "csv", *skip)

@@ -54,6 +54,7 @@ class Source:
         compression: ``gzip``, ``bz2``, ``xz``, ``zstd``, ``zip`` or None.
         is_pipe: it can be read only once. That includes a file of which a script has read a part.
             False after :meth:`store`.
+        was_pipe: what ``is_pipe`` was at first.
     """
 
     def __init__(self, stream: IO[bytes], cleanup: ExitStack) -> None:
@@ -62,7 +63,7 @@ class Source:
         self._cleanup = cleanup
         self._version = _version_of(stream)
         self._end: int | None = None
-        self.is_pipe = self._version is None or stream.tell() > 0
+        self.is_pipe = self.was_pipe = self._version is None or stream.tell() > 0
         self.fraction: float | None = None
         name = getattr(stream, "name", None)
         self._name = name if isinstance(name, str) and name != "<stdin>" else ""

@@ -115,9 +115,11 @@ class CheckedFile:
         bad_rows: their number.
         unit: ``line`` or ``row``.
         sample: some hashes of its records, by which a changed copy of the file is recognized.
+        known_hashes: those of its hashes that are in the sample of an earlier file.
         excerpt: how to write some of its rows to a file that gives the same records.
         ends_with_newline: whether the last imported line has its end. None if that is unknown.
         has_waiting_line: a half-written last line is left for the next import.
+        may_be_cut_off: its last record may be half of a line.
         reinterpreted: for an import whose records came from another reading of the same rows, by
             its id: how many of the present records it has covered.
     """
@@ -131,10 +133,12 @@ class CheckedFile:
         self.bad_rows = 0
         self.has_times = False
         self.sample: sample.Sample = ()
+        self.known_hashes: set[bytes] = set()
         self.unit = "line"
         self.excerpt = Excerpt()
         self.ends_with_newline: bool | None = None
         self.has_waiting_line = False
+        self.may_be_cut_off = False
         self.reinterpreted: dict[str, int] = {}
         self._records = Spool(temporary_file)
         self._bad_rows = Spool(temporary_file)
@@ -146,6 +150,10 @@ class CheckedFile:
         if bad_rows:
             self._bad_rows.append([tuple(row) for row in bad_rows])
             self.bad_rows += len(bad_rows)
+
+    def resembles(self, other: sample.Sample) -> bool:
+        """Whether this file or the one with the sample ``other`` has half of the other's rows."""
+        return sample.overlap(self.sample, other) or sample.is_contained(other, self.known_hashes)
 
     def blocks(self) -> Iterator[Encoded]:
         return map(Encoded._make, self._records)
@@ -170,8 +178,16 @@ class CheckedFile:
 class Check:
     """Finds each row that the reader or the topic would refuse."""
 
-    def __init__(self, routes: "Routes", target: Target, keeps_bad_rows: bool) -> None:
-        """Without ``keeps_bad_rows``, the first bad row raises InvalidArgument."""
+    def __init__(
+        self,
+        routes: "Routes",
+        target: Target,
+        keeps_bad_rows: bool,
+        samples: Iterable[sample.Sample],
+    ) -> None:
+        """Without ``keeps_bad_rows``, the first bad row raises InvalidArgument. ``samples`` are
+        those of the earlier imports."""
+        self._known_hashes = {each for hashes in samples for each in hashes}
         self._routes = routes
         self._target = target
         self._keeps_bad_rows = keeps_bad_rows
@@ -183,6 +199,7 @@ class Check:
         with closing(ReadAhead(blocks, is_pipe=False)) as reader:
             while (block := await reader.next()) is not None:
                 await self._add(file, block)
+        self._known_hashes.update(file.sample)
 
     async def _add(self, file: CheckedFile, block: Block) -> None:
         records = [record_data(each) for each in block.records]
@@ -210,7 +227,9 @@ class Check:
         if bad_rows and not self._keeps_bad_rows:
             raise refusal(InvalidArgument(bad_rows[0].reason))
         file.add(encoded, sorted(bad_rows))
-        file.sample = sample.extended(file.sample, accepted)
+        hashes = [*map(sample.hash_of, accepted)]
+        file.sample = sample.extended(file.sample, hashes)
+        file.known_hashes |= self._known_hashes.intersection(hashes)
         file.has_times |= any(record.timestamp is not None for record in accepted)
         file.unit = block.unit
         file.excerpt = block.excerpt

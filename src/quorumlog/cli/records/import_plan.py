@@ -16,8 +16,8 @@ snapshots. The rows cannot show which, so the earlier import decides:
 
 - After a partial import, a file that begins with its records continues it. A file that only shares
   half of them is refused.
-- After a whole import, the file begins a new one, as scripts expect since release 0.3. Shared rows
-  only cause a note.
+- After a whole import, a file that shares half of its rows is refused, even if it begins with them.
+  The user says which it is, with ``--skip-records`` or ``--snapshot``.
 """
 
 import os
@@ -26,8 +26,6 @@ from collections.abc import Container, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog.cli.files.importing.sample import overlap
-from quorumlog.cli.files.rows import Notify
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.file_check import CheckedFile, digests_of
 from quorumlog.cli.records.import_history import Details, History, Import
@@ -76,12 +74,13 @@ class Planner:
     """Compares the files of one command with the history of the topic."""
 
     def __init__(
-        self, files: Sequence[CheckedFile], history: History, topic: str, notify: Notify
+        self, files: Sequence[CheckedFile], history: History, topic: str, is_snapshot: bool
     ) -> None:
+        """``is_snapshot``: a new file may repeat the rows of a whole import."""
         self._files = files
         self._history = history
         self._topic = topic
-        self._notify = notify
+        self._is_snapshot = is_snapshot
         self._taken: set[str] = set()
         """The ids of the imports that belong to a file of this command. Two parts of a directory
         may have equal rows, and one of them must not pass for the other."""
@@ -213,7 +212,11 @@ class Planner:
             if earlier.details.skip_records == count and earlier.progress.records > count:
                 # The option is left over from an earlier command, which has appended more since.
                 return None
-        return _new_step(file)._replace(skipped=count, skip_records=count)
+        # A grown copy continues the import of its original. Otherwise that file could grow too, and
+        # append the same rows.
+        originals = [each for each in self._other_imports() if each.progress.records == count]
+        step = self._continuation(file, originals) or _new_step(file)
+        return step._replace(skipped=count, skip_records=count)
 
     def _check_is_new(self, file: CheckedFile) -> None:
         """Raise InvalidArgument if ``file`` is a changed file, or probably a corrected copy."""
@@ -223,7 +226,7 @@ class Planner:
                 f"{file.label}the file or the options have changed since the import of "
                 f"{self._records_of(own[0])}: {self._advice(file, own[0])}"
             )
-        similar = [each for each in self._other_imports() if overlap(file.sample, each.sample)]
+        similar = [each for each in self._other_imports() if file.resembles(each.sample)]
         for earlier in similar:
             if earlier.is_partial:
                 raise InvalidArgument(
@@ -239,12 +242,34 @@ class Planner:
                 f"this file may be a corrected copy: {self._advice(file, stopped)}"
             )
         self._check_differs_from_others(file)
-        if similar:
-            self._notify(
-                f"{file.label}the file shares many rows with the imported file "
-                f"{similar[-1].details.name!r}, but counts as a new one: the topic gets these rows "
-                "again"
-            )
+        if not self._is_snapshot:
+            self._check_is_no_copy(file, similar)
+
+    def _check_is_no_copy(self, file: CheckedFile, similar: list[Import]) -> None:
+        """Raise InvalidArgument if ``file`` would repeat many rows of a whole import."""
+        # Release 0.3 kept no sample, so only a file that begins with its records is recognized.
+        unsampled = [each for each in self._other_imports() if not each.sample]
+        grown = self._matching_steps(file, similar + unsampled)
+        if grown:
+            step = max(grown, key=lambda each: each.skipped)
+            earlier = self._history.imports[step.id]
+            relation = "begins with all rows of"
+            remedy = f"pass --skip-records {step.skipped} to append only the rest"
+        elif similar:
+            earlier = max(similar, key=lambda each: each.progress.records)
+            relation = "shares many rows with"
+            remedy = "import a file that has only the new and the corrected rows"
+            if earlier.progress.records < file.records:
+                remedy += f"; or {_skipping_advice(file, earlier.progress.records)}"
+        else:
+            return
+        original = repr(earlier.details.name) if earlier.details.name else "another file"
+        alone = "import this file alone, and " if grown and len(self._files) > 1 else ""
+        raise InvalidArgument(
+            f"{file.label}the file {relation} {original}, from which an import has appended "
+            f"{self._records_of(earlier)}: {alone}{remedy}; or pass --snapshot to append all its "
+            "rows, including those that the topic has"
+        )
 
     def _check_differs_from_others(self, file: CheckedFile) -> None:
         """The parts of one directory may share rows, because they are one table."""
@@ -253,7 +278,7 @@ class Planner:
             is_part_of_same_table = directory is not None and directory == other.input.directory
             if other is file or is_part_of_same_table:
                 continue
-            if overlap(file.sample, other.sample):
+            if file.resembles(other.sample):
                 raise InvalidArgument(
                     f"{file.label}the file shares many rows with {other.input.name}: omit one of "
                     "them, or import each with a command of its own"
@@ -275,11 +300,7 @@ class Planner:
             )
         else:
             if count < file.records:
-                last = next(islice(file.numbers(), count - 1, None))
-                ways.append(
-                    f"if the imported rows end at {file.unit} {last}, pass --skip-records {count} "
-                    "to append only the rest"
-                )
+                ways.append(_skipping_advice(file, count))
             if earlier.details.ends_with_newline is False and 1 < count <= file.records:
                 ways.append(
                     "if the last imported line was half-written, pass --skip-records "
@@ -293,6 +314,14 @@ class Planner:
             )
         ways.append("pass --again to append the whole file")
         return alone + "; or ".join(ways)
+
+
+def _skipping_advice(file: CheckedFile, count: int) -> str:
+    last = next(islice(file.numbers(), count - 1, None))
+    return (
+        f"if the imported rows end at {file.unit} {last}, pass --skip-records {count} to append "
+        "only the rest"
+    )
 
 
 def _new_step(file: CheckedFile) -> Step:

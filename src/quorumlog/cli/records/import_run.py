@@ -24,11 +24,10 @@ from functools import partial
 from typing import IO, TYPE_CHECKING
 
 from quorumlog.cli.files.formats import format_of, is_parquet, read
-from quorumlog.cli.files.importing.growth import LastLine
+from quorumlog.cli.files.importing.growth import may_be_cut_off
 from quorumlog.cli.files.importing.parts import InputFile, opened
 from quorumlog.cli.files.rows import ReadOptions
 from quorumlog.cli.files.source import Source
-from quorumlog.cli.files.text import encoding_of
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.dry_run import print_dry_run
 from quorumlog.cli.records.file_check import Check, CheckedFile, Target, refusal
@@ -86,7 +85,9 @@ class ImportRun:
         partitions = await self._look_at_topic(client)
         target = Target(request.topic, partitions, request.partition, self._resumes)
         keeps_bad_rows = request.dry_run or request.store_rejects is not None
-        check = Check(client._table_calls.routes, target, keeps_bad_rows)
+        imports = [] if self._history is None else self._history.imports.values()
+        samples = [earlier.sample for earlier in imports]
+        check = Check(client._table_calls.routes, target, keeps_bad_rows, samples)
         with tempfile.TemporaryFile(buffering=0) as temporary_file:
             files = [await self._checked(file, check, temporary_file) for file in self._files]
             if any(file.has_times for file in files) and self._history is not None:
@@ -97,6 +98,9 @@ class ImportRun:
             if request.dry_run:
                 print_dry_run(request, self._format, steps)
             self._check_bad_rows(files)
+            for step in steps:
+                if step.file.may_be_cut_off and step.skipped < step.file.records:
+                    raise may_be_cut_off(step.file.label)
             if request.dry_run:
                 return
             self.rejected = set_aside(request, self._format, steps, self._notify)
@@ -160,7 +164,12 @@ class ImportRun:
         options = self._request.reading_of(path_columns)
         if source.path is not None:
             file.path_key = path_key(source.path)
-        last_line = self._last_line_of(file, source)
+        last_line = self._request.last_line_of(
+            source,
+            self._format,
+            lambda note: self._notify(file.label + note),
+            resumes=self._resumes,
+        )
         digest = source.digest()
         file.content_key = content_key(digest, path_columns)
         blocks = read(source, self._format, options, partial(self._note, file))
@@ -168,6 +177,7 @@ class ImportRun:
         if last_line is not None:
             file.ends_with_newline = last_line.is_whole
             file.has_waiting_line = last_line.is_waiting
+            file.may_be_cut_off = last_line.is_in_doubt
         if self._format in ("csv", "lines"):
             self._look_for_earlier_readings(file, source, options)
         source.check_digest(digest)
@@ -196,20 +206,6 @@ class ImportRun:
                 file.reinterpreted[earlier.id] = reading.covered
                 self._note(file, reading.change)
 
-    def _last_line_of(self, file: CheckedFile, source: Source) -> LastLine | None:
-        """Return None unless a repeated command could import the rest of a growing file."""
-        is_text_file = source.path and not source.compression and self._format != "parquet"
-        if not (self._resumes and is_text_file):
-            return None
-        encoding = encoding_of(source.head, self._request.reading.encoding)
-        last_line = LastLine(source, encoding, lambda note: self._notify(file.label + note))
-        if self._format in ("csv", "lines"):  # JSON shows by itself whether a line is complete
-            earlier = None
-            if self._history is not None and not self._request.again:
-                earlier = self._history.find(file.path_key)
-            last_line.wait_if_growing(bool(earlier and earlier.details.ends_with_newline))
-        return last_line
-
     def _note(self, file: CheckedFile, note: str) -> None:
         """Print the note of a reader, but not again for each part of a directory."""
         if note not in self._notes:
@@ -220,7 +216,7 @@ class ImportRun:
         """Step 2: decide for each file how many of its records the topic has already."""
         if self._history is None:  # nothing is known about earlier imports, so nothing is skipped
             return [Step(file, id="") for file in files]
-        planner = Planner(files, self._history, self._request.topic, self._notify)
+        planner = Planner(files, self._history, self._request.topic, self._request.snapshot)
         if self._request.again:
             return planner.plan_again(self._finished_at_start)
         return planner.plan(self._request.skip_records)

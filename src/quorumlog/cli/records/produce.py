@@ -69,6 +69,17 @@ if TYPE_CHECKING:
     help="Import a changed file without its first N records, which the topic has already.",
 )
 @click.option(
+    "--snapshot",
+    is_flag=True,
+    help="Append all rows of a new file, even if it shares many with an imported file.",
+)
+@click.option(
+    "--last-line",
+    type=click.Choice(["import", "skip"]),
+    help="For a last line without a newline. import: the file is complete. skip: it is growing, so "
+    "leave the line for the next import. [default: refuse a line that may be cut off]",
+)
+@click.option(
     "--partition", type=click.IntRange(0), metavar="N", help="Append all records to this partition."
 )
 @click.option(
@@ -133,7 +144,8 @@ class _Command:
         can_stream = len(files) == 1 and (
             self._format == "lines" or (first.is_pipe and self._format in ("json", "jsonl"))
         )
-        if can_stream and not (resumes or request.dry_run or request.store_rejects):
+        needs_check = request.dry_run or request.store_rejects or request.last_line == "skip"
+        if can_stream and not (resumes or needs_check):
             self._stream(first)
         else:
             self._import(files, first, resumes)
@@ -158,11 +170,17 @@ class _Command:
     def _stream(self, source: "Source") -> None:
         """Append the records while they are read, without a check in advance or stored progress."""
         from quorumlog.cli.files.formats import read
+        from quorumlog.cli.files.importing.growth import may_be_cut_off
         from quorumlog.cli.records.sending import send
 
         request = self._request
         tally = self._tally = self._new_tally()
-        blocks = read(source, self._format, request.reading_of({}), request.notifier())
+        notify = request.notifier()
+        if not source.is_pipe:
+            last_line = request.last_line_of(source, self._format, notify, resumes=False)
+            if last_line is not None and last_line.is_in_doubt:
+                raise may_be_cut_off()
+        blocks = read(source, self._format, request.reading_of({}), notify)
 
         async def work(client: "AsyncClient") -> None:
             with Progress(tally, source):

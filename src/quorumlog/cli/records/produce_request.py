@@ -9,12 +9,17 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
+from typing import TYPE_CHECKING
 
 import click
 
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.files.rows import Notify, ReadOptions
 from quorumlog.cli.output import print_note
+
+if TYPE_CHECKING:
+    from quorumlog.cli.files.importing.growth import LastLine
+    from quorumlog.cli.files.source import Source
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +32,8 @@ class Request:
         resume: None if neither --resume nor --no-resume was given.
         again: import a finished or changed file from its start.
         skip_records: leave out this number of first records, which the topic has already.
+        snapshot: a new file may share rows with files that are wholly imported.
+        last_line: ``import`` or ``skip``, for a last line without a newline. None if not given.
     """
 
     context: CliContext
@@ -37,6 +44,8 @@ class Request:
     resume: bool | None
     again: bool
     skip_records: int
+    snapshot: bool
+    last_line: str | None
     partition: int | None
     compression: str | None
     fencing_token: int | None
@@ -46,7 +55,7 @@ class Request:
         for JSON from a pipe. ``format`` and ``is_pipe`` describe the first input."""
         if self.resume is not None:
             return self.resume
-        if self.again or self.skip_records or format in ("csv", "parquet"):
+        if self.again or self.skip_records or self.snapshot or format in ("csv", "parquet"):
             return True
         return format != "lines" and not is_pipe
 
@@ -75,6 +84,20 @@ class Request:
         # `--partition` replaces the partitions that the file has.
         repartition = self.reading.repartition or self.partition is not None
         return replace(self.reading, repartition=repartition, path_columns=path_columns)
+
+    def last_line_of(
+        self, source: "Source", format: str, notify: Notify, *, resumes: bool
+    ) -> "LastLine | None":
+        """Return None for an input whose end needs no check: Parquet and compressed files mark
+        it, and plain lines from a pipe end where their program ends them, as ``printf`` does."""
+        # Imported here, because every other command would start more slowly.
+        from quorumlog.cli.files.importing.growth import LastLine
+
+        if source.compression or format == "parquet":
+            return None
+        if format == "lines" and source.was_pipe and self.last_line != "skip":
+            return None
+        return LastLine(source, format, self.reading, self.last_line, notify, resumes=resumes)
 
     def notifier(self) -> Notify:
         """Return a function that prints each note only once."""

@@ -1,86 +1,126 @@
-"""Keeps the half-written last line of a growing file out of an import, until it has its end.
+"""Keeps the last line of a file that is cut off, or still being written, out of the topic.
 
 The bytes alone cannot always show it: ``7,12`` without a newline is the end of a finished CSV file,
-or the first half of ``7,1234``. So a last line without its end waits in these cases:
+or the first half of ``7,1234``. A last line without a newline is *closed* if it shows that it is
+complete: it is a JSON object or array, or it is CSV and ends with a quoted cell. Such a line is
+imported. For any other one:
 
-1. It is a bad row, such as half of a JSON object.
-2. It is CSV or plain text, and a program has the file open for writing.
-3. It is CSV or plain text, and the file ended with a newline at its last import.
-
-A file that no program has open, and that has not changed for an hour, is finished. Its last line is
-then a row like any other.
+1. ``--last-line`` decides.
+2. Otherwise it *waits* for the next import, if a program has the file open for writing, and the
+   command stores its progress.
+3. Otherwise it is *in doubt*, and the command refuses to append it.
 
 An *import* is ``quorumlog produce`` with a file, and a repeated one continues after the imported
-rows. The command creates a :class:`LastLine` before it reads the file. For CSV and plain text it
-calls ``wait_if_growing``, and it passes all that it reads through ``without_half_row``. A *bad row*
-is one that cannot become a record.
+rows. The command creates a :class:`LastLine` before it reads the file, and passes all that it reads
+through ``without_half_row``. A *bad row* is one that cannot become a record, such as half of a JSON
+object.
 """
 
+import json
 import os
+import re
 import stat
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.cli.files.rows import BadRow, Block, Notify
+from quorumlog.cli.files.rows import BadRow, Block, Notify, ReadOptions
 from quorumlog.cli.files.source import READ_BYTES, Source
+from quorumlog.cli.files.text import encoding_of
+from quorumlog.errors import InvalidArgument
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
-FINISHED_AFTER_S: Final = 3600
+_NO_CONTENT: Final = "\ufeff\x1a"
+"""A byte order mark, and the Ctrl-Z with which ``copy`` ends a file."""
 
 
 class LastLine:
-    """The end of an uncompressed text file, as it is now. What is written later is not read.
+    """The end of a stored, uncompressed text file, as it is now. What is written later is not read.
 
     Attributes:
-        is_whole: whether the last line that is imported has its end.
+        is_whole: whether the last line that is read has its end.
         is_waiting: whether a line after that one is left for the next import.
+        is_in_doubt: whether the last record may be half of a line.
     """
 
-    def __init__(self, source: Source, encoding: str, notify: Notify) -> None:
+    def __init__(
+        self,
+        source: Source,
+        format: str,
+        options: ReadOptions,
+        choice: str | None,
+        notify: Notify,
+        *,
+        resumes: bool,
+    ) -> None:
+        """``choice`` is the value of ``--last-line``."""
         self._source = source
         self._notify = notify
-        status = source.status()
-        self._size_bytes = status.st_size
-        self._line_ends = tuple(_encoded(end, encoding) for end in "\n\r")
+        self._size_bytes = source.status().st_size
+        is_exact = options.format == "lines"
+        self._encoding = "utf-8" if is_exact else encoding_of(source.head, options.encoding)
+        self._line_ends = tuple(_encoded(end, self._encoding) for end in "\n\r")
         # A line end has at most four bytes, in UTF-32.
         self.is_whole = source.bytes_before(self._size_bytes, 4).endswith(self._line_ends)
-        self.is_waiting = False
+        self.is_waiting = self.is_in_doubt = False
         self._has_writer = not self.is_whole and _has_writer(source.path)
-        self._may_grow = self._has_writer or time.time() - status.st_mtime < FINISHED_AFTER_S
+        self._may_wait = choice == "skip" or (choice is None and resumes and self._has_writer)
         if self._size_bytes:  # the files in /proc have content, but no size
             source.end_at(self._size_bytes)
-
-    def wait_if_growing(self, was_whole: bool) -> None:
-        """Cases 2 and 3. ``was_whole``: the file ended with a newline at its last import."""
-        if self.is_whole or not (self._has_writer or (was_whole and self._may_grow)):
+        # In the other formats, half a line is a bad row.
+        if self.is_whole or choice == "import" or format not in ("csv", "lines"):
             return
-        self._source.end_at(self._start_of_last_line())
-        self.is_whole = self.is_waiting = True
-        self._notify(
-            "the last line has no end yet, so it waits for the next import: if it is complete, "
-            "add a newline and run the command again"
-        )
+        start = self._start_of_last_line()
+        if self._is_closed(start, format, options):
+            return
+        if self._may_wait:
+            source.end_at(start)
+            self.is_whole = self.is_waiting = True
+            notify(
+                "the last line has no end yet, so it waits for the next import: if it is complete, "
+                "add a newline or pass --last-line import"
+            )
+        else:
+            self.is_in_doubt = True
 
     def without_half_row(self, blocks: Iterator[Block]) -> Iterator[Block]:
-        """Case 1: yield ``blocks`` without the bad row in which the file ends."""
+        """Yield ``blocks`` without the bad row in which the file ends, if that may wait."""
         for block in blocks:
             last = block.bad_rows[-1] if block.bad_rows else None
-            if last is None or not self._is_half_written(last):
+            if last is None or not last.is_cut_off:
                 yield block
-            else:
+                continue
+            self.is_in_doubt = False  # the line gives no record
+            bad_rows = list(block.bad_rows[:-1])
+            if not self._is_half_written(last):
+                bad_rows.append(last)
+            elif self._may_wait:
                 self.is_whole = self.is_waiting = True
                 self._notify(
                     f"line {last.number} has no end yet, so it waits for the next import; if the "
                     f"file is complete: {last.reason}"
                 )
-                yield block._replace(bad_rows=block.bad_rows[:-1])
+            else:
+                cause = "the file ends within this line: if it is growing, pass --last-line skip"
+                bad_rows.append(last._replace(reason=f"{last.reason}; {cause}"))
+            yield block._replace(bad_rows=bad_rows)
 
     def _is_half_written(self, row: BadRow) -> bool:
-        if not (row.is_cut_off and self._may_grow):
-            return False
         # Several lines are more likely a quote that was never closed, and many rows after it.
         return self._has_writer or "\n" not in row.text
+
+    def _is_closed(self, start: int, format: str, options: ReadOptions) -> bool:
+        """Whether the last line, which begins at ``start``, is complete or has no content."""
+        size_bytes = self._size_bytes - start
+        if size_bytes > MAX_CONFIGURED_RECORD_BYTES:
+            return False
+        data = self._source.bytes_before(self._size_bytes, size_bytes)
+        line = data.decode(self._encoding, "replace").strip(_NO_CONTENT)
+        if format == "csv":
+            return not line.strip() or _ends_with_quoted_cell(line, options)
+        if options.key_sep is not None:
+            line = line.partition(options.key_sep)[2] or line
+        return not line or _is_json_container(line)
 
     def _start_of_last_line(self) -> int:
         end = self._size_bytes
@@ -91,6 +131,30 @@ class LastLine:
                 if line_end in data:
                     return end + data.rindex(line_end) + len(line_end)
         return 0
+
+
+def may_be_cut_off(label: str = "") -> InvalidArgument:
+    """Return the error for a last line that is in doubt. ``label`` names the file."""
+    return InvalidArgument(
+        f"{label}the last line has no newline, so the file may be cut off or still be written: if "
+        "it is complete, add a newline or pass --last-line import; to append only the other lines, "
+        "pass --last-line skip"
+    )
+
+
+def _ends_with_quoted_cell(line: str, options: ReadOptions) -> bool:
+    if options.quote == "":
+        return False
+    quote, separators = re.escape(options.quote or '"'), re.escape(options.separator or ",;\t|")
+    cell = f"(?:^|[{separators}]){quote}(?:[^{quote}]|{quote}{quote})*+{quote}$"
+    return re.search(cell, line) is not None
+
+
+def _is_json_container(line: str) -> bool:
+    try:
+        return isinstance(json.loads(line), dict | list)
+    except (ValueError, RecursionError):
+        return False
 
 
 def _encoded(character: str, encoding: str) -> bytes:

@@ -2,10 +2,12 @@
 
 The sample of a file is the smallest hashes of its records (MinHash). A record that two files share
 has the same hash in both. So their samples overlap about as much as the files do, whatever the size
-of the files and the order of their rows.
+of the files and the order of their rows. Only a file that is far larger than the other has too few
+hashes in the range of its sample. So all records of a new file are also looked up in the samples of
+the earlier ones.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from hashlib import blake2b
 from typing import Final
 
@@ -18,21 +20,25 @@ Sample = Sequence[bytes]
 """Distinct hashes, in increasing order."""
 
 
-def extended(sample: Sample, records: Iterable[RecordData]) -> Sample:
-    """Return the sample of a file that has ``records`` too."""
-    hashes = map(_hash_of, records)
+def extended(sample: Sample, hashes: Iterable[bytes]) -> Sample:
+    """Return the sample of a file that has the records with these ``hashes`` too."""
     if len(sample) == SAMPLE_SIZE:
         largest = sample[-1]
         return sorted({*sample, *(each for each in hashes if each < largest)})[:SAMPLE_SIZE]
     return sorted({*sample, *hashes})[:SAMPLE_SIZE]
 
 
-def _hash_of(record: RecordData) -> bytes:
+def hash_of(record: RecordData) -> bytes:
     # Without quotes, because one corrected cell can turn a whole column from text into numbers.
     value = (record.value or b"").translate(None, b'"')
     return blake2b(
         b"%a %a %b" % (record.timestamp, record.key, value), digest_size=_HASH_BYTES
     ).digest()
+
+
+def is_contained(sample: Sample, hashes: Set[bytes]) -> bool:
+    """Whether at least about half of the records of a file are among those with ``hashes``."""
+    return bool(sample) and 2 * len(hashes & set(sample)) >= len(sample)
 
 
 def overlap(one: Sample, other: Sample) -> bool:
