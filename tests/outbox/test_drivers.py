@@ -140,8 +140,8 @@ async def test_the_autocommit_of_sqlalchemy_is_refused_even_within_begin(shop):
                 with pytest.raises(InvalidArgument, match="AUTOCOMMIT"):
                     await shop.outbox.add_async(database, shop.topic, b"alone")
         scoped = async_scoped_session(async_sessionmaker(ordinary), lambda: 0)
-        await shop.outbox.add_async(scoped, shop.topic, b"rolled back")
-        await scoped.remove()
+        await shop.outbox.add_async(scoped, shop.topic, None)
+        await scoped.remove()  # it rolls back
     assert shop.row_count() == 0
 
 
