@@ -295,7 +295,7 @@ def _check_no_streams(
     oldest and the newest record of the key decide.
 
     Raises:
-        WouldBlock: in an event loop.
+        WouldBlock: in an event loop, for several keys or a record that is not cached.
         UploadsNeeded: repeat the check with these records in ``uploaded``.
     """
     entries: dict[int, Entry] = {}
@@ -303,8 +303,8 @@ def _check_no_streams(
         last = recent.newest(key, newest)
         if last is None or last.is_tombstone:
             continue  # there is nothing to delete
-        if not may_block():
-            raise WouldBlock
+        if entries and not may_block():
+            raise WouldBlock  # each record may cost the decoding of a whole batch
         entries |= {entry.offset: entry for entry in (recent.oldest(key) or last, last)}
     for record in _records_of(recent, [entries[offset] for offset in sorted(entries)], uploaded):
         if is_of_a_store(record):
