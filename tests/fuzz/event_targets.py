@@ -88,7 +88,7 @@ _DURATIONS: Final = [b"PT0S", b"-P999999999D", b"P1Y2W3DT4H5M6.000007S", b"PT-8H
 
 
 def _snapshot_target() -> Target:
-    codec = SnapshotCodec([_Payment], Subjects(None))
+    codec = SnapshotCodec(_Payment, None, 1, EventTypes(), Subjects(None))
     part = _Payment(Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC), "cash", ["ü"])
     states = [part, {1: part, (2, 2**70): [part, {3}]}]
     snapshots = [Snapshot(FrozenState(each), 0, Anchor(5, 9, 1, b"id"), {}) for each in states]
