@@ -15,6 +15,7 @@ from decimal import Decimal
 
 import pytest
 
+from quorumlog.errors import InvalidArgument
 from support.file_reading import records_in
 
 UNITS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
@@ -356,6 +357,14 @@ def test_an_index_in_the_metadata_spans_batches_and_can_be_the_key():
     assert keys == [b"%d" % number for number in range(100, 5100)]
 
 
+def test_an_index_arrives_even_if_a_column_has_its_name():
+    import pandas as pd
+
+    data = pd.DataFrame({"__index_level_0__": [1, 2]}, pd.RangeIndex(5, 7)).to_parquet()
+    rows = [{"__index_level_0__": number, "__index_level_1__": number + 4} for number in (1, 2)]
+    assert rows_and_notes(data) == (rows, "")
+
+
 def test_an_index_that_does_not_fit_the_rows_is_left_out_with_a_note():
     import pandas as pd
     import pyarrow as pa
@@ -391,6 +400,7 @@ def test_types_of_polars_that_pyarrow_cannot_restore():
 
     pairs = pl.Series([[1, 2], None], dtype=pl.Array(pl.Int8, 2))
     assert rows_of(pairs) == ([{"x": [1, 2]}, {"x": None}], "")
-    (row,), notes = rows_of(pl.Series([-(2**127)], dtype=pl.Int128))
-    assert int.from_bytes(base64.b64decode(row["x"]), "little", signed=True) == -(2**127)
-    assert "integers of 128 bits" in notes
+    wide = pl.Series([-(2**127)], dtype=pl.Int128)
+    with pytest.raises(InvalidArgument, match=r"cannot read the types.*cast"):
+        rows_of(wide)
+    assert rows_of(wide.cast(pl.String)) == ([{"x": str(-(2**127))}], "")

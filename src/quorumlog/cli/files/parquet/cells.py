@@ -35,6 +35,7 @@ from quorumlog.cli.files.parquet.times import (
 )
 from quorumlog.cli.files.rows import Notify, json_objects, json_string, shown
 from quorumlog.cli.files.times import NANOSECONDS
+from quorumlog.errors import InvalidArgument
 
 _NULL: Final = "null"
 _NAMES_OF_UTC: Final = ("UTC", "Etc/UTC", "+00:00", "Z")
@@ -65,14 +66,14 @@ class Column:
 
 def columns_of(file: ParquetFile, notify: Notify) -> dict[str, Column]:
     """Return the columns of ``file`` by name. Notes about types come now, those about values when
-    such a value is met."""
+    such a value is met. Raises InvalidArgument if the types cannot be read."""
     originals = file.original_fields()
     if originals is None:
-        notify(
-            "pyarrow cannot read the types that the columns had in Arrow, so durations become "
-            "counts of their unit, and integers of 128 bits their bytes"
+        raise InvalidArgument(
+            "pyarrow cannot read the types that the columns had in Arrow, so durations would lose "
+            "their unit, and integers of 128 bits would become bytes: upgrade pyarrow, or cast "
+            "such integers and extension types to text or decimals and write the file again"
         )
-        originals = {}
     leaves = iter(file.leaves)
     is_by_arrow = file.writer.startswith("parquet-cpp")
     columns = {}

@@ -42,7 +42,7 @@ from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 _MAX_ROW_BYTES: Final = 16 * MAX_CONFIGURED_RECORD_BYTES
 """A larger row is not converted, because it cannot fit a record: a decimal has 32 bytes in memory,
 and at least two in JSON."""
-_UNNAMED_INDEX: Final = "__index_level_0__"
+_UNNAMED_INDEX: Final = "__index_level_{}__"
 """What pandas calls the column for an index that has no name of its own."""
 
 _decode_cell: Final = json.JSONDecoder(parse_float=Number, parse_int=str).raw_decode
@@ -258,18 +258,20 @@ def _range_index(file: ParquetFile, notify: Notify) -> dict[str, _AddedColumn]:
         return {}  # pandas has not written the file, or the index consists of columns
     if given_name is None and values.start == 0 and values.step == 1:
         return {}
-    # pandas also falls back on this name if a column has the name of the index.
-    name = _UNNAMED_INDEX if given_name is None else str(given_name)
-    if name in file.schema.names:
-        name = _UNNAMED_INDEX
-    if name in file.schema.names or count != file.row_count:
-        # A program has changed the rows and kept the metadata, or has written several frames.
+    if count != file.row_count:
+        # A program has changed the rows and kept the metadata, or has written several frames. So
+        # the file does not have the index, and pandas reads it without one too.
         notify(
             f"the pandas index in the metadata ({values}) does not fit the file, so it is "
             "skipped: to keep it, write the file with index=True (pandas) or preserve_index=True "
             "(pyarrow)"
         )
         return {}
+    # pandas also falls back on these names if a column has the name of the index.
+    names = [] if given_name is None else [str(given_name)]
+    names += map(_UNNAMED_INDEX.format, range(len(file.schema) + 1))
+    taken = set(file.schema.names)
+    name = next(each for each in names if each not in taken)
     return {name: lambda numbers: [str(values[number - 1]) for number in numbers]}
 
 
