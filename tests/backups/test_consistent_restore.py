@@ -447,7 +447,7 @@ async def test_progress_that_cannot_go_back_to_its_outputs_is_refused(
             await asyncio.to_thread(back_up_node, tmp_path / "node", tmp_path / name)
     paths = mixed(tmp_path, tmp_path / "mixed", ["plain"])
     fault = f"{subject} cannot go back to the earlier copies of plain/0"
-    with pytest.raises(UnusableDirectory, match=fault):
+    with pytest.raises(UnusableDirectory, match=f"{fault}.*move it to earliest"):
         restore_node(paths, tmp_path / "new")
     assert not (tmp_path / "new").exists()
     accepted = restore_node(paths, tmp_path / "new", allow_missing=True)

@@ -277,7 +277,9 @@ class Repair:
                     self._warn(
                         group,
                         f"{subject} cannot go back to the earlier copies of {names}{more}, so the "
-                        "outputs that were written there meanwhile are lost",
+                        "outputs that were written there meanwhile are lost, unless you move it to "
+                        "earliest before its program starts, with `quorumlog group reset` or "
+                        "`quorumlog checkpoint set`",
                     )
 
     def _copy_ms(self, group: int) -> int:
