@@ -40,7 +40,7 @@ QUARANTINE_PREFIX: Final = "removed-"
 MISPLACED_SUFFIX: Final = ".misplaced"
 """Follows the name of a segment that waits for its place during a repair."""
 
-_DRAFTS: Final = ("state.new", f"{HARD_STATE_NAME}.new", DRAFT_NAME)
+_DRAFTS: Final = ("state.new", f"{HARD_STATE_NAME}.new", f"{RESTORED_NAME}.new", DRAFT_NAME)
 _KNOWN: Final = (
     AGGREGATES_NAME,
     "lock",

@@ -207,6 +207,28 @@ def test_the_age_in_a_restored_log_counts_from_its_first_use(log_backup, pass_da
             assert (log.housekeep().start_offset == 0) == is_kept
 
 
+@pytest.mark.parametrize("content", [b"\0" * 13, b"\xff", b"9" * 400, None])
+def test_a_damaged_mark_of_a_restore_deletes_nothing(log_backup, pass_days, content):
+    restored = log_backup.with_name("log-2")
+    quorumlog.restore(log_backup, restored)
+    if content is None:
+        (restored / "restored").unlink()
+        (restored / "restored").mkdir()  # so it can be neither read nor replaced
+    else:
+        (restored / "restored").write_bytes(content)
+    pass_days(5)
+    with quorumlog.open(restored, retention_ms=DAY_MS // 48) as log:
+        assert log.housekeep().start_offset == 0
+
+
+def test_the_draft_of_the_mark_is_no_foreign_file(log_backup, capsys):
+    restored = log_backup.with_name("log-2")
+    quorumlog.restore(log_backup, restored)
+    (restored / "restored.new").touch()
+    assert run(["log", "verify", str(restored)]) == 0
+    assert "a temporary file that a crash left" in "".join(capsys.readouterr())
+
+
 @pytest.mark.long
 @at_a_site(has_bucket=True)
 async def test_records_from_object_storage_count_too(site):
