@@ -25,6 +25,7 @@ from upgrade.release import (
     RELEASE_0_1,
     RELEASE_0_2,
     RELEASE_0_3,
+    RELEASE_0_8,
     RELEASES,
     level_of,
     source_of,
@@ -398,3 +399,33 @@ def test_both_releases_use_directories_without_a_level_in_turn(tmp_path, earlier
     _, minor = earlier
     assert use_with(RELEASES[earlier]) == [f"{MARK}{minor}"] * 3
     assert use_with(None) == [f"{MARK}{minor}{MARK}"] * 3
+
+
+WITH_SNAPSHOTS = """
+import dataclasses, os, sys, quorumlog
+from quorumlog.eventstore import NewEvent
+
+@dataclasses.dataclass
+class Marks:
+    text: str = ""
+
+    def apply(self, event):
+        self.text += os.environ["MARK"]
+
+with quorumlog.open_event_store(sys.argv[1]) as store:
+    store.append("s", NewEvent(1, "Marked"))
+    print(store.aggregates(Marks, Marks.apply, version=1, snapshot_every=1).load("s").state.text)
+"""
+
+
+def test_release_0_8_and_this_one_use_only_their_own_snapshots(tmp_path, monkeypatch):
+    def fold_with(release, mark):
+        monkeypatch.setenv("MARK", mark)
+        done = run_with(release, "-c", WITH_SNAPSHOTS, tmp_path)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    # The second run of each release folds only the new event, so its snapshots are in use.
+    releases = [RELEASE_0_8, RELEASE_0_8, None, None, RELEASE_0_8]
+    states = [fold_with(release, str(number)) for number, release in enumerate(releases)]
+    assert states == ["0", "01", "222", "2223", "44444"]
