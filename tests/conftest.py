@@ -140,8 +140,6 @@ def pytest_collection() -> Generator[None, Any, Any]:
 
 
 def pytest_unconfigure() -> None:
-    """Tests abandon producers as crashes do, which must not decide how this process exits."""
+    """Tests abandon producers as crashes do, which must not delay the end of this process."""
     if unclosed := sys.modules.get("quorumlog.client.producing.unclosed"):
         unclosed._submitters_of(os.getpid()).clear()
-        gc.collect()
-        unclosed._with_losses.clear()

@@ -13,7 +13,7 @@ from types import FrameType
 def warn_of_loss(message: str, *, may_raise: bool) -> None:
     """Warn each time, not once for a line. Without ``may_raise``, the warning is only shown even if
     warnings are errors, so that it does not replace an exception of the program."""
-    entry, _ = _entry()
+    entry = _entry()
     frame = entry.f_back or entry
     file, line = frame.f_code.co_filename, frame.f_lineno
     try:
@@ -33,18 +33,12 @@ def warn_of_clear_text(directory: str, remedy: str) -> None:
     )
 
 
-def warn_of_argument(message: str) -> None:
-    _, level = _entry()
-    warnings.warn(message, RuntimeWarning, stacklevel=level + 1)
-
-
-def _entry() -> tuple[FrameType, int]:
-    """Return the frame of the library that the program has called, and its ``stacklevel`` for the
-    caller of this function."""
-    frame, level = sys._getframe(1), 1
+def _entry() -> FrameType:
+    """Return the frame of the library that the program has called."""
+    frame = sys._getframe(1)
     while frame.f_back is not None and _module_of(frame.f_back).partition(".")[0] == "quorumlog":
-        frame, level = frame.f_back, level + 1
-    return frame, level
+        frame = frame.f_back
+    return frame
 
 
 def _module_of(frame: FrameType) -> str:

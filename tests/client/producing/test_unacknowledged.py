@@ -154,14 +154,14 @@ kept = []
 @pytest.mark.parametrize(
     ("ending", "status"),
     [
-        ("client = produce()", 120),
-        ("produce(); sys.exit(0)", 120),
+        ("client = produce()", 0),
+        ("produce(); sys.exit(0)", 0),
         ("client = produce(); raise KeyError", 1),
-        ("asyncio.run(produce_async())", 120),
-        ("sys.exit(in_child())", 120),
+        ("asyncio.run(produce_async())", 0),
+        ("sys.exit(in_child())", 0),
     ],
 )
-def test_a_program_that_never_closes_fails_without_its_records(ending, status) -> None:
+def test_a_program_that_never_closes_is_told_of_its_missing_records(ending, status) -> None:
     done = subprocess.run(
         [sys.executable, "-c", LOSING + ending],
         capture_output=True,

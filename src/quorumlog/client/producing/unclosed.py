@@ -2,7 +2,7 @@
 
 Only an event loop that still runs can deliver, such as the thread of a synchronous client. The
 producers stay open, because daemon threads would get errors otherwise. No call is left that could
-raise an error for missing records, so the program gets a warning, and exits with status 120.
+raise an error for missing records, so a warning counts them.
 """
 
 import asyncio
@@ -12,18 +12,12 @@ import sys
 import time
 from contextlib import suppress
 from functools import cache
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 from weakref import WeakSet
 
 from quorumlog._base.program_warnings import warn_of_loss
-from quorumlog._base.runtime.program_end import at_program_end, before_program_end
+from quorumlog._base.runtime.program_end import before_program_end
 from quorumlog.client.defaults import LAST_DELIVERY_S
-
-_UNFLUSHED_STATUS: Final = 120
-"""Python exits with this status if it cannot flush the buffered output of a program."""
-
-_with_losses: Final[set[int]] = set()
-"""Process ids, because the child of a fork does not fail for its parent."""
 
 _REPORT_S: Final = 1.0
 """How long an event loop may take to report, after its time for the delivery."""
@@ -54,9 +48,8 @@ def watch(submitter: Submitter) -> None:
 
 
 def report_at_exit(report: str | None) -> None:
-    """Warn now of records that no call can report, and let the program end as a failure."""
+    """Warn now of records that no call can report."""
     if report:
-        _with_losses.add(os.getpid())
         warn_of_loss(report, may_raise=False)
 
 
@@ -66,9 +59,7 @@ def _submitters_of(process_id: int) -> WeakSet[Submitter]:
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
         from multiprocessing.util import Finalize
 
-        # Its forked children neither run `atexit` nor shut the interpreter down.
-        Finalize(None, _finish_all, exitpriority=0)
-        Finalize(None, _fail_child, exitpriority=-sys.maxsize)
+        Finalize(None, _finish_all, exitpriority=0)  # its forked children do not run `atexit`
     return WeakSet()
 
 
@@ -116,43 +107,4 @@ async def _finish(submitter: Submitter, is_patient: bool) -> str | None:
     return submitter.take_loss_report("the program exited")
 
 
-class _Unflushed:
-    """Stands for ``sys.stderr``, and fails the interpreter's last flush.
-
-    That is the only way to change the exit status so late. ``os._exit`` would skip the shutdown of
-    the interpreter, and so lose what the program's own open files have buffered.
-    """
-
-    def __init__(self, stream: Any) -> None:
-        self._stream = stream
-        self._is_finalizing = sys.is_finalizing  # the globals are gone by then
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._stream, name)
-
-    @property
-    def closed(self) -> bool:
-        return False
-
-    def flush(self) -> None:
-        if self._stream is not None:
-            self._stream.flush()
-        if self._is_finalizing():
-            raise OSError("produced records may be lost")
-
-
-def _fail_program() -> None:
-    if os.getpid() in _with_losses and not _has_failed():
-        sys.stderr = _Unflushed(sys.stderr)
-
-
-def _fail_child() -> None:
-    if os.getpid() in _with_losses:
-        for stream in sys.stdout, sys.stderr:
-            with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
-                stream.flush()
-        os._exit(_UNFLUSHED_STATUS)
-
-
 before_program_end(_finish_all)
-at_program_end(_fail_program, is_last=True)
