@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import time
+import zlib
 
 import aiokafka
 import confluent_kafka
@@ -233,6 +234,35 @@ def test_a_native_producer_follows_the_keys_of_a_kafka_producer(cluster, partiti
         client.producer(partitioner).send_many((key, None) for key in keys)
         assert not sent_by_librdkafka(cluster, partitioner, records, settings)
     assert [len(each) for each in partitions_by_key(cluster, partitioner).values()] == [1] * 100
+
+
+@pytest.mark.parametrize("writer", ["native", "kafka", "translated"])
+def test_a_lone_writer_keeps_its_partitioner_if_another_fits_its_first_keys(cluster, writer):
+    """CRC-32 and CRC-32C are linear, so they can agree on many similar keys."""
+    topic, alike = f"lone-{writer}", [b"user-%d.euz" % number for number in range(10, 40)]
+    assert all(partition_of_key(key, 2) == zlib.crc32(key) % 2 for key in alike)
+    with cluster.client() as client:
+        client.create_topic(
+            topic, 2, cleanup="compact", config={"key_index": writer == "translated"}
+        )
+        for keys in alike, [b"key-%d" % number for number in range(50)]:
+            records = [(key, b"v") for key in keys]
+            if writer == "native":
+                client.producer(topic).send_many(records)
+            else:
+                assert not sent_by_librdkafka(cluster, topic, records)
+    for each in stored(cluster, topic):
+        native, foreign = partition_of_key(each.key, 2), zlib.crc32(each.key) % 2
+        assert each.partition == (native if writer == "native" else foreign)
+
+
+def test_a_changelog_is_accepted_whose_input_has_changed_its_partitioner(cluster):
+    """Kafka Streams and MirrorMaker write a record to the partition number of its input."""
+    records = [(b"key-%d" % number, b"v") for number in range(100)]
+    with cluster.client() as client:
+        client.create_topic("changelog", 3, cleanup="compact")
+    for choose in lambda key: partition_of_key(key, 3), lambda key: zlib.crc32(key) % 3:
+        assert not sent_by_librdkafka(cluster, "changelog", records, partition=choose)
 
 
 def test_explicit_and_added_partitions_of_a_compacted_topic_are_accepted(cluster):

@@ -84,13 +84,14 @@ class KeySample:
 
     @property
     def is_certain(self) -> bool:
-        """Whether there are so many keys that no partitioner fits by chance."""
+        """Whether there are so many keys that no partitioner fits by chance. The two CRCs are
+        linear, so both can still fit keys that differ in few bits."""
         return self.odds >= _CERTAIN_ODDS
 
     def partitioner(self) -> str:
         """Return the one with which a producer finds the topic's keys."""
-        is_foreign = self.is_certain or (self.has_kafka_batch and not self.has_native_batch)
-        if is_foreign and self.keys:
+        is_of_kafka = self.has_kafka_batch and not self.has_native_batch
+        if self.keys and (is_of_kafka or (self.is_certain and NATIVE not in self.fitting)):
             return next((it for it in self.fitting if it != NATIVE), NATIVE)
         return NATIVE
 

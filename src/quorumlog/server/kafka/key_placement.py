@@ -54,9 +54,7 @@ class KeyPlacement:
         if is_native is None:
             async with self._new_client() as client:
                 stored = await sample_keys(client._fetch_calls, topic, count)
-            is_native = NATIVE in stored.fitting and (
-                stored.is_certain or _looks_native(stored, sent, draft)
-            )
+            is_native = NATIVE in stored.fitting and _looks_native(stored, sent, draft)
             # After an accepted batch, CRC-32C no longer fits a small topic.
             if stored.is_certain or not (is_native and sent.fitting):
                 self._remember(topic, layout, is_native and stored.is_certain)
@@ -93,10 +91,14 @@ async def _keys_of(draft: Draft, partition: int, partition_count: int) -> KeySam
 
 
 def _looks_native(stored: KeySample, sent: KeySample, draft: Draft) -> bool:
-    """A few keys can fit CRC-32C by chance, so that takes two further signs."""
+    """Whether native producers have placed the ``stored`` keys, which fit CRC-32C."""
     # In a topic that translates Kafka's batches, all have the native format.
     has_native_batch = stored.has_native_batch and bool(draft.codec & CODEC_KAFKA)
-    if stored.has_kafka_batch and not has_native_batch:
+    may_be_own = not set(stored.fitting).isdisjoint(sent.fitting)
+    if (stored.has_kafka_batch or may_be_own) and not has_native_batch:
         return False
+    if stored.is_certain:
+        return True
+    # A few keys can fit by chance, so that takes two further signs.
     has_same_key = not stored.keys.isdisjoint(sent.keys)
     return has_native_batch + has_same_key + (stored.odds >= _LIKELY_ODDS) >= 2
