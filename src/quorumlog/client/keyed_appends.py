@@ -4,6 +4,7 @@ An append may be sent several times, for example when a leader fails. Two things
 true:
 
 - One record gets a *record id*. The leader recognizes the id, and does not append it twice.
+  Records without a key have none, so they are sent again only if that cannot duplicate them.
 - A *doubt* (``protocol/doubt.py``) remembers that an earlier attempt may have taken effect, or
   still may. Then a refusal of a later attempt proves nothing, and the call raises
   ``OutcomeUnknown``. The refusal does count if the append has a record id and the doubt is
@@ -69,6 +70,10 @@ _MAX_SHARING_APPENDS: Final = 128
 """A node accepts more in a call, but checks them in one step. A thousand can cost an election."""
 _MAX_SHARING_RECORDS: Final = 1000
 """An append with more records fills its call, because it would delay the others."""
+_NO_RETRY: Final = (
+    "the records may or may not have been appended, because an attempt got no result, and another "
+    "could append them twice: for automatic retries, give a record a key, or use a producer"
+)
 
 _Target = tuple[str, int, TopicId]
 """A topic, a partition and the id of the topic."""
@@ -131,6 +136,8 @@ class AppendCalls:
             await enter_loop()  # where no signal can make this call lose the doubt
             doubt = self._doubts.pop((target, record_id), None)
         doubt = doubt or Doubt()
+        if not record_id and not _refuses_repetition(request):
+            doubt.no_retry = _NO_RETRY
         try:
             with doubt:
                 try:
@@ -165,6 +172,11 @@ class AppendCalls:
         versions = tuple(response.versions[:])
         appended = Appended(Offset(response.base_offset), versions, response.is_duplicate)
         return Receipt(appended, append.records, response.timestamp_ms)
+
+
+def _refuses_repetition(request: pb.AppendKeyedRequest) -> bool:
+    """Whether the append has a condition that its own success makes false."""
+    return request.HasField("expected_end") or request.checkpoint.start != request.checkpoint.end
 
 
 def _share(append: Append) -> int | None:

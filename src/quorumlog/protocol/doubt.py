@@ -100,6 +100,7 @@ class Doubt:
         epoch: the newest leader epoch in which one of them is valid.
         since: their records are not before this offset. None if that is not known.
         is_fenced: the last attempt went to a leader whose epoch makes all earlier ones invalid.
+        no_retry: if not empty, why no attempt may follow one that may have taken effect.
     """
 
     exists: bool = False
@@ -107,6 +108,7 @@ class Doubt:
     epoch: int = 0
     since: int | None = None
     is_fenced: bool = False
+    no_retry: str = ""
 
     def note(self, error: BaseException) -> None:
         """Call this with the error of each attempt."""

@@ -413,7 +413,6 @@ FENCED_WRITES = {
     "SetFencedCheckpoint": lambda c: c.commit_checkpoint(TOPIC, "c", {0: 1}, fencing_token=1),
     "Fence": lambda c: c.fence(TOPIC, 0, 1),
     "TruncateKey": lambda c: c.truncate_key(TOPIC, b"k", 1, fencing_token=1),
-    "AppendKeyed": lambda c: c.append_keyed(TOPIC, [b"no key"], fencing_token=1),
 }
 
 
@@ -449,6 +448,16 @@ async def test_records_without_an_id_are_not_refused_because_of_their_own_attemp
         await client.append_keyed("keyed", [b"second"], checkpoint=move)
     with pytest.raises(ConditionFailed):
         await client.append_keyed("keyed", [b"second"], checkpoint=move)
+
+
+@on_nodes(1)
+async def test_records_without_a_key_are_not_appended_again_after_a_lost_response(cluster, client):
+    await client.create_topic("keyed", config={"key_index": True})
+    await client.append_keyed("keyed", [b"first"])
+    LossyCalls(client).lose_response("AppendKeyed")
+    with pytest.raises(OutcomeUnknown, match="give a record a key"):
+        await client.append_keyed("keyed", [b"second"])
+    assert await client.offset("keyed", 0, "latest") == 2
 
 
 @on_nodes(1)

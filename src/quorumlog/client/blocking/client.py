@@ -304,7 +304,8 @@ class Client(Coordinator):
         id in its header ``quorumlog-id``. If the partition has the records with these ids already,
         nothing is appended, and the result is that of the first call, whatever the conditions are.
 
-        If no record has a key and a response is lost, the records may be appended twice.
+        If no record has a key, a lost response raises ``OutcomeUnknown``, because a retry could
+        append the records twice.
 
         Args:
             expected: for any keys, also of other records: the version of the newest record, or

@@ -38,6 +38,7 @@ from quorumlog.errors import (
     Corrupt,
     NodeTooOld,
     NotFound,
+    OutcomeUnknown,
     QuorumlogError,
     TopicRecreated,
     UnknownGroup,
@@ -125,6 +126,8 @@ class _Call(LeaderSearch[MessageT]):
     async def choose(self, hint: str | None) -> str | None:
         """The cache has the hint already."""
         if self.doubt is not None and self.doubt.exists:
+            if self.doubt.no_retry:
+                raise OutcomeUnknown(self.doubt.no_retry) from self.failure
             # A new topic of this name knows nothing of the earlier attempts.
             self.topic_id = TopicId(self.doubt.topic_id)
         try:
