@@ -123,6 +123,49 @@ async def test_a_task_that_an_earlier_job_has_started_produces_for_a_later_one(c
     assert offsets == [0, 1, 1]
 
 
+@pytest.mark.parametrize("kind", ["queue", "group"])
+@pytest.mark.parametrize("call", ["produce", "submit", "submit_many"])
+@on_nodes(1)
+async def test_a_task_of_a_running_handler_produces_for_another_one(cluster, client, kind, call):
+    async def write():
+        await is_due.wait()
+        await getattr(producer, call)([b""] if "many" in call else b"")
+        is_written.set()
+
+    async def handle(record):
+        offsets.append(record.offset)
+        if record.offset == 0:
+            await asyncio.create_task(write())
+            await asyncio.sleep(1)
+        else:
+            is_due.set()
+            await is_written.wait()
+
+    producer, offsets = await prepare(client, 0), []
+    is_due, is_written = asyncio.Event(), asyncio.Event()
+    async with client.producer("in") as inputs:
+        await inputs.send_many([(b"a", b""), (b"b", b"")])
+    with nullcontext() if kind == "queue" else pytest.raises(StaleFencingToken):
+        await work_for(5, reader(client, kind), handle, concurrency=2)
+    producer.abort()
+    assert offsets.count(1) == 2
+
+
+@on_nodes(1)
+async def test_a_lost_record_that_a_handler_produces_itself_repeats_no_other_job(cluster, client):
+    async def handle(job):
+        offsets.append(job.offset)
+        await asyncio.sleep(1)
+        if job.offset == 0:
+            await producer.produce(b"")
+        await asyncio.sleep(1)
+
+    producer, offsets = await prepare(client, 2), []
+    await work_for(10, reader(client, "queue"), handle, concurrency=2)
+    producer.abort()
+    assert (offsets, await dead_letter_count(client)) == ([0, 1], 1)
+
+
 @on_nodes(1)
 async def test_an_error_that_the_handler_has_taken_repeats_nothing(cluster, client):
     async def handle(job):

@@ -4,6 +4,7 @@ A task or a change of threads costs as much as a hundred records. So without bat
 concurrency, one :class:`Call` passes many records to the handler in a row, for a slice of time.
 """
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Hashable
 from math import inf
@@ -184,6 +185,7 @@ class Call:
     async def run_async(self, handler: Callable[[Any], Awaitable[object]]) -> None:
         """As :meth:`run`, for a coroutine function."""
         outputs, stop = self.outputs, self._stop
+        outputs.task_id = id(asyncio.current_task())
         cursor, now_s = self._source.cursor, self._source.now_s
         tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
         forks = affinity.forks()

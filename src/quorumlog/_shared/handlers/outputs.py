@@ -20,10 +20,11 @@ class Output:
     Attributes:
         input_index: the ``input_index`` of its handler when it was produced.
         was_raised: a ``flush`` has raised the failure in its handler.
+        is_stray: it also counts for the other running handlers, which a task may serve.
     """
 
     input_index = 0
-    is_done = was_raised = False
+    is_done = was_raised = is_stray = False
     error: BaseException | None = None
     _wakers: tuple[Callable[[], object], ...] = ()
 
@@ -55,16 +56,18 @@ class HandlerOutputs:
     Attributes:
         input_index: the number of inputs for which the handler has returned.
         is_open: False once the handler has ended. Tasks that it has left behind add nothing.
+        task_id: the ``id`` of the handler's task, unless it runs in a thread.
         watch: for the records that it may have produced outside its context.
         uncommitted: the transactions that it has begun and not committed, by their records. Each
             has the exception that has ended it, if there is one.
     """
 
-    __slots__ = ("_outputs", "input_index", "is_open", "uncommitted", "watch")
+    __slots__ = ("_outputs", "input_index", "is_open", "task_id", "uncommitted", "watch")
 
     def __init__(self) -> None:
         self.input_index = 0
         self.is_open = True
+        self.task_id: int | None = None
         self.watch: Watch | None = None
         self.uncommitted: dict[Hashable, Exception | None] = {}
         self._outputs: list[Output] = []

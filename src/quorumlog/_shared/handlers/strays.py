@@ -3,6 +3,9 @@
 A stray may come from a handler's thread pool, or from an unrelated thread, and nothing tells which.
 So it counts for each handler that was running (docs/design/handlers.md). The first loss repeats the
 handler's input without using an attempt. A later one fails it, as an output of the handler would.
+
+A task that a handler has started may serve other handlers too, so its records are outputs of the
+first and strays for the others.
 """
 
 import asyncio
@@ -76,6 +79,10 @@ class Strays:
         """The inputs whose last call has lost a stray."""
 
     # -- for producers -------------------------------------------------------------------------
+
+    @property
+    def has_concurrent_handlers(self) -> bool:
+        return len(self._running) > 1
 
     def note_failed(self, producer: StrayProducer, strays: Sequence[FailedStray]) -> None:
         """A batch has failed, which had these strays."""

@@ -192,6 +192,8 @@ class Delivery(KeepsFormerNames, Generic[V]):
     def _collecting_outputs(self) -> Iterator[None]:
         """Surrounds the handler. Only what it may have produced then decides about this job."""
         outputs = self._outputs = HandlerOutputs()
+        if isinstance(self, Job):
+            outputs.task_id = id(asyncio.current_task())
         strays = self._session.outputs.strays
         watch = outputs.watch = strays.begin()
         token = current_outputs.set(outputs)

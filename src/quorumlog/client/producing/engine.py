@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol
 
 from quorumlog._base.runtime.checks import whole_number
 from quorumlog._base.scalars import argument, as_bytes
-from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
+from quorumlog._shared.handlers.outputs import HandlerOutputs, Output, current_outputs
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import DeliveryFuture
@@ -185,21 +185,29 @@ class ProducerEngine:
         return record
 
     def attribute(
-        self, receiver: DeliveryFuture[Any] | OnDelivery, outputs: HandlerOutputs | None
+        self,
+        receiver: DeliveryFuture[Any] | OnDelivery,
+        outputs: HandlerOutputs | None,
+        task: object = None,
     ) -> Receiver:
         """Make accepted records outputs of their handler, or else strays. Returns the receiver to
-        use. Any thread may call this with a callback.
+        use. Any thread may call this with a callback. ``task`` has produced the records, if that
+        is not the current one.
 
         If ``outputs`` is None and ``has_strays`` is set, this does nothing, and can be skipped.
         """
         if outputs is None or not outputs.is_open:
             self.has_strays = True
             return receiver
+        output: Output
         if callable(receiver):
-            callback = CallbackOutput(self, receiver)
-            outputs.add(callback)
-            return callback
-        outputs.add(self.outcomes.output_for(receiver))
+            output = receiver = CallbackOutput(self, receiver)
+        else:
+            output = self.outcomes.output_for(receiver)
+        outputs.add(output)
+        may_be_shared = outputs.task_id and self.services.outputs.strays.has_concurrent_handlers
+        if may_be_shared and outputs.task_id != id(task or asyncio.current_task(self.loop)):
+            output.is_stray = self.has_strays = True
         return receiver
 
     def clear_strays(self) -> None:
@@ -253,10 +261,11 @@ class ProducerEngine:
             await self._prepare(partition, has_key=key is not None)
             if timestamp is not None:
                 routes.warn_of_event_times(self.topic)
-            outputs = current_outputs.get()  # the buffer calls `add` in any context
+            # The buffer calls `add` in any context.
+            outputs, task = current_outputs.get(), asyncio.current_task()
 
             def add() -> None:
-                self.add(record, key, partition, self.attribute(receiver, outputs))
+                self.add(record, key, partition, self.attribute(receiver, outputs, task))
 
             await self.buffer.admit(place, len(record), add)
 
@@ -266,7 +275,7 @@ class ProducerEngine:
         """Encode ``items``, and yield each chunk when the buffer has taken it."""
         self.check_loop()
         added: list[AddedChunk] = []
-        outputs = current_outputs.get()
+        outputs, task = current_outputs.get(), asyncio.current_task()
 
         def add(chosen: int | None, chunk: Chunk) -> None:
             self.buffer.size_bytes += len(chunk.body)
@@ -274,7 +283,7 @@ class ProducerEngine:
                 # The partition for records without a key moves on as batches fill up.
                 chosen = self.placement.sticky.current(self.placement.partition_count)
             future = self._sender(chosen).add_chunk(chunk.body, len(chunk.positions))
-            self.attribute(future, outputs)
+            self.attribute(future, outputs, task)
             added.append(AddedChunk(chunk.positions, future))
 
         with self.buffer.place() as place:

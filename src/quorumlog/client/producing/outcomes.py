@@ -145,7 +145,7 @@ class Outcomes:
             # A callback cannot keep a commit from passing the input of its record.
             barrier.note_lost(len(batch.callbacks), error, producer)
         strays: list[Output] = []
-        if any(not isinstance(it, Output) for it in batch.callbacks.values()):
+        if any(not isinstance(it, Output) or it.is_stray for it in batch.callbacks.values()):
             strays.append(Output(producer))
             strays[0].end(error)
         for future, record_count in batch.futures().items():
@@ -158,6 +158,8 @@ class Outcomes:
                 future.peek_error()  # asyncio would log it after an interrupted `send_many`
             if (output := self._handler_outputs.pop(future, None)) is None:
                 output = _FutureOutput(producer)
+                output.is_stray = True
+            if output.is_stray:
                 strays.append(output)
             output.failure = failure
             output.end(error)
