@@ -152,9 +152,8 @@ _SETTING_OPTIONS = (
         type=_LIMIT,
         metavar="MS",
         help=(
-            "Keep a tombstone up to this long while a checkpoint, group or queue has not passed "
-            "it. -1: no limit. "
-            "[default: seven days]"
+            "Remove a tombstone after this time, even if a checkpoint, group or queue has not "
+            "passed it. -1: no limit. [default: exactly seven days, which only logs a warning]"
         ),
     ),
     click.option(

@@ -79,8 +79,9 @@ class TopicConfig(KeepsFormerNames):
             is little to remove or the partition is idle; -1: no limit.
         tombstone_retention_ms: keep a tombstone for this time after all replicas have removed the
             older records of its key; -1: forever.
-        max_tombstone_retention_ms: keep it for up to this time if a checkpoint, consumer group or
-            queue has not passed it; -1: no limit.
+        max_tombstone_retention_ms: remove it after this time, even if a checkpoint, consumer group
+            or queue has not passed it. The default, exactly seven days, is no such limit: the
+            leader then only logs who is behind. -1: no limit, and no log event.
         table: the topic is a table: only ``client.table`` and its locks write to it. A table has
             one partition, is compacted, and has no retention limit. It cannot be turned off.
         protected: the topic cannot be deleted, also not with ``force``.

@@ -6,7 +6,8 @@ from functools import partial
 
 import pytest
 
-from quorumlog import Unavailable, UnsafeChange
+from quorumlog import TopicConfig, Unavailable, UnsafeChange
+from quorumlog.server.cleaning import compaction
 from quorumlog.server.cleaning.retention import RetentionConfig
 from quorumlog.server.kafka.groups import limits
 from quorumlog.server.kafka.wire.codes import Code
@@ -193,3 +194,37 @@ async def test_a_tombstone_waits_while_a_group_cannot_be_asked(cluster, client, 
         await asyncio.sleep(ENOUGH_S)
         assert await has_tombstone(client)
     await check_is_removed(client)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["group", "checkpoint"])
+@on_nodes(1, CLEANS_OFTEN)
+async def test_by_default_a_tombstone_waits_without_a_limit_and_the_log_names_its_reader(
+    cluster, client, caplog, monkeypatch, kind
+):
+    async def read():
+        options = {kind: "g", "follow": False}
+        values = []
+
+        async def handle(record):
+            values.append(record.value)
+
+        async with client.consumer("orders", **options) as consumer:
+            await consumer.work(handle)
+        return values
+
+    def sooner(setting_ms):
+        return 1 if setting_ms == TopicConfig().max_tombstone_retention_ms else seconds(setting_ms)
+
+    seconds = compaction._seconds
+    monkeypatch.setattr(compaction, "_seconds", sooner)
+    await client.create_topic("orders", config=COMPACTED)
+    await put(client, b"tea", b"5")
+    await read()
+    await delete_tea(client)
+    await asyncio.sleep(2 * ENOUGH_S)
+    assert await read() == [None, b"7"]
+    [report] = [line for line in caplog.text.splitlines() if "tombstones_held_back" in line]
+    assert f"{kind}s=['g']" in report
+    await check_is_removed(client)
+    assert "tombstones_removed_unread" not in caplog.text

@@ -6,8 +6,8 @@ deleted in three steps:
 1. The records are compacted up to an offset. The tombstone of the key remains.
 2. When every member has done so, the leader commits that offset and the time: the *horizon*.
 3. The tombstones before the horizon are removed when it is ``tombstone_retention_ms`` old and all
-   checkpoints, consumer groups and queues have passed it, or when it is
-   ``max_tombstone_retention_ms`` old.
+   checkpoints, consumer groups and queues have passed it. If an operator has changed
+   ``max_tombstone_retention_ms``, they are also removed when it is that old.
 
 A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
 
@@ -41,7 +41,7 @@ from quorumlog.log.cleaning.retention import SegmentExtent
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.log import SegmentInfo
 from quorumlog.protocol.names import is_internal_table
-from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
+from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET, TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.server.cleaning.open_partitions import Deletion, OpenPartition, OpenPartitions
@@ -63,6 +63,11 @@ _SURVEYS_PER_RETENTION: Final = 24
 """While a group holds tombstones back, the groups are asked this often in each
 ``tombstone_retention_ms``. That takes a call for each group of the cluster."""
 
+_DEFAULT_MAX_MS: Final = TopicConfig().max_tombstone_retention_ms
+"""With this ``max_tombstone_retention_ms``, overdue tombstones are only reported. The value itself
+cannot change to "no limit": existing topics store it, and nodes of all releases must agree on it
+when they apply the creation of a topic."""
+
 _log = get_logger(__name__)
 
 GroupsBehind = Callable[[Mapping[RaftGroupId, int]], Awaitable[Mapping[RaftGroupId, Sequence[str]]]]
@@ -71,13 +76,18 @@ GroupsBehind = Callable[[Mapping[RaftGroupId, int]], Awaitable[Mapping[RaftGroup
 
 class _Release(NamedTuple):
     """Tombstones before ``offset`` that are due, unless a group needs them. ``checkpoints`` have
-    not reached them, which requires ``is_overdue``."""
+    not reached them, which requires ``is_overdue``. Unless ``is_forced``, they stay for those."""
 
     partition: OpenPartition
     term: int
     offset: Offset
     is_overdue: bool
     checkpoints: Sequence[str]
+
+    @property
+    def is_forced(self) -> bool:
+        limit_ms = self.partition.config.max_tombstone_retention_ms
+        return self.is_overdue and limit_ms != _DEFAULT_MAX_MS
 
 
 class CompactionReconciler:
@@ -121,6 +131,8 @@ class CompactionReconciler:
         """Those of the present call. One survey of the groups serves them all."""
         self._next_survey_s: dict[RaftGroupId, float] = {}
         """For the partitions whose tombstones a group has held back."""
+        self._reported: set[RaftGroupId] = set()
+        """The partitions whose overdue tombstones the log has reported."""
 
     def find_groups_with(self, groups_behind: GroupsBehind) -> None:
         """The broker calls this, because it serves the tables of the groups."""
@@ -301,14 +313,32 @@ class CompactionReconciler:
         behind = _checkpoints_before(partition, offset)
         if not is_old or (behind and not is_overdue):
             return False
+        release = _Release(partition, replica.core.term, offset, is_overdue, behind)
+        if behind and not release.is_forced:
+            self._report_wait(release, ())
+            return False
         # Each group has an internal table, so asking for those would take a square number of calls.
         if is_internal_table(partition.name.partition("/")[0]):
+            self._reported.discard(replica.group)
             self._decide(partition, CompactionState(tombstones_before=offset), unread_by=behind)
             return True
-        now_s, term = asyncio.get_running_loop().time(), replica.core.term
-        if is_overdue or now_s >= self._next_survey_s.get(replica.group, 0):
-            self._releases[replica.group] = _Release(partition, term, offset, is_overdue, behind)
+        now_s = asyncio.get_running_loop().time()
+        if release.is_forced or now_s >= self._next_survey_s.get(replica.group, 0):
+            self._releases[replica.group] = release
         return False
+
+    def _report_wait(self, release: _Release, groups: Sequence[str]) -> None:
+        """Name the readers of overdue tombstones once, because they may be abandoned."""
+        at = release.partition.replica.group
+        if release.is_overdue and at not in self._reported:
+            self._reported.add(at)
+            _log.warning(
+                "tombstones_held_back",
+                partition=release.partition.name,
+                before_offset=release.offset,
+                checkpoints=release.checkpoints,
+                groups=list(groups),
+            )
 
     async def _release_unneeded(self) -> bool:
         """Decide on the tombstones that are due in this call. Returns whether any are released."""
@@ -319,24 +349,26 @@ class CompactionReconciler:
                 offsets = {at: release.offset for at, release in releases.items()}
                 behind = await self._groups_behind(offsets)
             except Unavailable:
-                releases = {at: each for at, each in releases.items() if each.is_overdue}
+                releases = {at: each for at, each in releases.items() if each.is_forced}
                 behind = dict.fromkeys(releases, ("(unknown)",))
         now_s, has_released = asyncio.get_running_loop().time(), False
         if releases:
             self._next_survey_s = {
                 at: due_s for at, due_s in self._next_survey_s.items() if due_s > now_s
             }
-        for at, (partition, term, offset, is_overdue, checkpoints) in releases.items():
-            groups = behind.get(at, ())
-            if groups and not is_overdue:
+        for at, release in releases.items():
+            partition, groups = release.partition, behind.get(at, ())
+            if groups and not release.is_forced:
+                self._report_wait(release, groups)
                 retention_s = partition.config.tombstone_retention_ms / 1000
                 self._next_survey_s[at] = now_s + retention_s / _SURVEYS_PER_RETENTION
                 continue
-            state = CompactionState(tombstones_before=offset)
+            self._reported.discard(at)
+            state = CompactionState(tombstones_before=release.offset)
             # The release replaces another step of this call: one command is proposed at a time.
             self._decided = [it for it in self._decided if it.partition is not partition]
-            propose = partial(self._propose, partition, state, checkpoints, groups)
-            self._decided.append(Deletion(partition, term, propose))
+            propose = partial(self._propose, partition, state, release.checkpoints, groups)
+            self._decided.append(Deletion(partition, release.term, propose))
             has_released = True
         return has_released
 
