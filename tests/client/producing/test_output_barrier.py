@@ -47,20 +47,23 @@ async def test_only_failures_that_the_program_has_not_got_are_lost():
         for call in (await producer.submit(b"a"), producer.send(b"b"), producer.send_many([b"c"])):
             with pytest.raises(InvalidBatch):
                 await call
+        assert (outputs.lost_count, outputs.last_error) == (0, None)
+
+        # A callback cannot keep a commit from passing the input of its record.
         await producer.produce(b"d", lambda outcome: None)
         await outputs.settled()
-        assert (outputs.lost_count, outputs.last_error) == (0, None)
+        assert outputs.lost_count == 1
 
         await producer.submit(b"e")
         await producer.submit_many([b"f", b"g"])
         await outputs.settled()
-        assert (outputs.lost_count, type(outputs.last_error)) == (3, InvalidBatch)
+        assert (outputs.lost_count, type(outputs.last_error)) == (4, InvalidBatch)
         with pytest.raises(InvalidBatch):
             await producer.flush()
 
         await producer.submit(b"h")
         producer.abort()
-        assert (outputs.lost_count, type(outputs.last_error)) == (4, Closed)
+        assert (outputs.lost_count, type(outputs.last_error)) == (5, Closed)
 
 
 @pytest.mark.parametrize("is_traced", [False, True])
