@@ -432,3 +432,28 @@ async def test_a_middleware_may_raise_or_suppress_retry_later(raised) -> None:
     async with TestQuorumlogBroker(broker):
         await broker.publish_batch("a", "b", topic="t")
     assert seen == ["a", "a", "b"]
+
+
+async def test_a_refused_output_of_one_subscriber_repeats_no_message_of_another(broker) -> None:
+    seen, has_begun, is_refused = [], asyncio.Event(), asyncio.Event()
+
+    @broker.subscriber("t", group="writer")
+    async def write(body: str) -> None:
+        await has_begun.wait()
+        if not is_refused.is_set():
+            producer = broker.client.producer("out", fencing_token=1)
+            await producer.produce(b"", lambda _: is_refused.set())
+
+    @broker.subscriber("t", group="reader")
+    async def read(body: str) -> None:
+        seen.append(body)
+        has_begun.set()
+        await is_refused.wait()
+
+    async with TestQuorumlogBroker(broker, raise_errors=False):
+        await broker.client.create_topic("out")
+        await broker.client.fence("out", 0, 2)
+        await broker.publish("a", "t")
+        await broker.publish("b", "t")
+        await until(lambda: "b" in seen)
+    assert seen == ["a", "b"]

@@ -19,6 +19,7 @@ from typing import Final
 
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
 from quorumlog._base.runtime.backoff import delay_after
+from quorumlog._shared.handlers.outputs import current_outputs
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job, postponed
@@ -48,7 +49,10 @@ class Delivery(ABC):
         self.retry_delay_s = delay_after(attempt, retry_delay_s, longest_s)
 
     def handling(self) -> AbstractContextManager[None]:
-        """Surrounds the handler."""
+        """Surrounds the handler, which has a task of its own. What that produces concerns no other
+        subscriber."""
+        if (outputs := current_outputs.get()) is not None:
+            outputs.task_id = id(asyncio.current_task())
         return nullcontext()
 
     @abstractmethod
