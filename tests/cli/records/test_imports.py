@@ -75,9 +75,9 @@ def interrupted(topic, commits, *arguments):
         assert "running the command again resumes" in topic.load(*arguments).err
 
 
-def advised_skip(outcome, position=0):
+def advised_skip(outcome):
     assert outcome.code == 1
-    return re.findall(r"--skip-records \d+", outcome.err)[position].split()
+    return re.findall(r"--skip-records \d+", outcome.err)[0].split()
 
 
 def advised_command(outcome):
@@ -265,12 +265,10 @@ def test_a_copy_with_a_corrected_row_is_refused_with_a_way_to_add_the_rest(topic
     imported = len(topic.numbers())
     write("copy.csv", "n,m\n" + "".join(f"{n},{n}\n" for n in range(62)))
     refused = topic.load("copy.csv", "--input", "csv")
-    assert re.search("shares many rows with 'a.csv'.* end at line ", refused.err)
-    command = "copy.csv", "--input", "csv", *advised_skip(refused)
-    assert topic.load(*command).out.startswith(f"{62 - imported} records")
-    assert topic.load(*command).out.startswith("0 records")
-    write("copy.csv", Path("copy.csv").read_text().replace("7,7", "7,8"))
-    assert topic.load(*command).code == 1
+    assert re.search("shares many rows with 'a.csv'.* of their own with --again", refused.err)
+    assert topic.load("copy.csv", "--input", "csv", "--skip-records", str(imported)).code == 1
+    write("rest.csv", "n,m\n" + "".join(f"{n},{n}\n" for n in range(imported, 62)))
+    assert topic.load("rest.csv", "--input", "csv", "--again").code == 0
     assert topic.numbers() == list(range(62))
 
 
@@ -380,8 +378,10 @@ def test_an_import_continues_whose_empty_rows_release_0_3_has_left_out(topic, na
 def test_the_next_file_after_a_stop_of_release_0_3_may_be_a_copy(topic):
     stop_as_release_0_3(topic, "a.csv", ROWS)
     write("copy.csv", ROWS.replace("a", "b"))
-    command = "copy.csv", "--input", "csv"
-    assert topic.load(*command, *advised_skip(topic.load(*command))).code == 0
+    assert "may be a corrected copy" in topic.load("copy.csv", "--input", "csv").err
+    rest = range(len(topic.numbers()), 30)
+    write("rest.csv", "n,m\n" + "".join(f"{n},b\n" for n in rest))
+    assert topic.load("rest.csv", "--input", "csv", "--again").code == 0
     assert topic.numbers() == list(range(30))
     write("other.csv", ROWS.replace("a", "c"))
     assert topic.load("other.csv", "--input", "csv").code == 0
@@ -543,7 +543,7 @@ def test_a_last_row_that_looked_finished_can_be_appended_again(topic):
     assert topic.load("a.csv", "--input", "csv", *IMPORT).err == ""
     assert "already imported" in topic.load("a.csv", "--input", "csv").out
     append("a.csv", "2\n0,33\n")
-    skip = advised_skip(topic.load("a.csv", "--input", "csv"), position=1)
+    skip = advised_skip(topic.load("a.csv", "--input", "csv"))
     topic.load("a.csv", "--input", "csv", *skip)
     assert topic.numbers() == [11, 2, 22, 33]
 
@@ -556,3 +556,85 @@ def test_no_resume_keeps_all_parts_of_a_record(topic):
     one, other = stored(topic.client, topic.name)
     assert (one.value, one.key, one.headers, one.event_time_ms) == (None, b"k", {"h": b"x"}, 0)
     assert (other.value, other.key, other.headers) == (b"", None, {})
+
+
+@pytest.mark.parametrize("is_piped", [False, True], ids=["files", "pipes"])
+def test_a_snapshot_may_equal_an_older_one(topic, is_piped):
+    for day, stock in enumerate([1, 9, 1, 9]):
+        text = lines([stock, 2, 3])
+        write(f"{day}.jsonl", text)
+        for _ in range(2):
+            files = [] if is_piped else [f"{day}.jsonl"]
+            assert topic.load(*files, *TIMED, "--snapshot", stdin=text.encode()).code == 0
+    assert topic.numbers() == [1, 2, 3, 9, 2, 3] * 2
+
+
+def test_a_snapshot_in_parts_may_equal_an_older_one(topic):
+    for day, stock in enumerate([1, 9, 1]):
+        part(f"day{day}/0.parquet", [stock])
+        part(f"day{day}/1.parquet", [2])
+    for day in [0, 1, 2, 0, 1, 2]:
+        assert topic.load(f"day{day}", "--snapshot").code == 0
+    assert topic.numbers() == [1, 2, 9, 2, 1, 2]
+
+
+@pytest.mark.parametrize("name", ["monday.jsonl", "tuesday.jsonl"])
+def test_no_new_row_is_skipped_in_an_export_that_has_the_newest_first(topic, name):
+    write("monday.jsonl", lines([4, 3, 2, 1]))
+    topic.load("monday.jsonl", *TIMED)
+    write(name, lines([5, 4, 3, 2, 1]))
+    refused = topic.load(name, *TIMED)
+    assert (refused.code, "--skip-records" in refused.err) == (1, False)
+    for options in ([], ["--snapshot"]):
+        assert topic.load(name, *TIMED, "--skip-records", "4", *options).code == 1
+    assert topic.numbers() == [4, 3, 2, 1]
+
+
+def test_no_more_records_are_skipped_than_are_imported(topic):
+    write("a.jsonl", lines(range(3)))
+    topic.load("a.jsonl", *TIMED)
+    append("a.jsonl", lines([3, 4]))
+    assert topic.load("a.jsonl", *TIMED, "--skip-records", "4").code == 1
+    assert topic.numbers() == [0, 1, 2]
+
+
+def test_a_half_written_line_is_no_reason_to_skip_other_rows(topic):
+    write("a.csv", "m,n\n0,11\n0,2")
+    topic.load("a.csv", "--input", "csv", *IMPORT)
+    write("a.csv", "m,n\n0,33\n0,11\n0,22\n")
+    assert "--skip-records" not in topic.load("a.csv", "--input", "csv").err
+    assert topic.load("a.csv", "--input", "csv", "--skip-records", "1").code == 1
+
+
+def restore_before_growth(topic, grown, new_name):
+    """Restore the topic with the rows 0 and 1 of a file whose rows are now ``grown``."""
+    write("a.jsonl", lines(range(2)))
+    topic.load("a.jsonl", *TIMED)
+    assert cli("cluster", "backup", "backups").code == 0
+    write("a.jsonl", lines(grown))
+    topic.load("a.jsonl", *TIMED)
+    topic.client.delete_topic(topic.name)
+    assert cli("topic", "restore", topic.name, "backups", "--as", new_name).code == 0
+    topic.name = new_name
+
+
+@pytest.mark.parametrize("suffix", ["", "-restored"])
+def test_an_import_into_a_restored_topic_repeats_no_row(topic, suffix):
+    restore_before_growth(topic, range(9), topic.name + suffix)
+    write("other.jsonl", lines([99]))
+    assert topic.load("other.jsonl", *TIMED).code == 0
+    skip = advised_skip(topic.load("a.jsonl", *TIMED))
+    assert topic.load("a.jsonl", *TIMED, "--skip-records", "4").code == 1
+    for _ in range(2):
+        assert topic.load("a.jsonl", *TIMED, *skip).code == 0
+    append("a.jsonl", lines([9]))
+    assert topic.load("a.jsonl", *TIMED).code == 0
+    assert topic.numbers() == [0, 1, 99, *range(2, 10)]
+
+
+def test_restored_rows_are_recognized_anywhere_in_a_file(topic):
+    restore_before_growth(topic, reversed(range(9)), topic.name)
+    refused = topic.load("a.jsonl", *TIMED)
+    assert (refused.code, "--skip-records" in refused.err) == (1, False)
+    assert topic.load("a.jsonl", *TIMED, "--snapshot").code == 0
+    assert topic.numbers() == [0, 1, *reversed(range(9))]

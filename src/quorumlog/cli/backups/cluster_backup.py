@@ -773,6 +773,8 @@ def topic_restore(
     from quorumlog.backups.cluster.calls import ClusterCalls
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.backups.cluster.restoring.topic import restore_topic
+    from quorumlog.cli.records.import_history import History
+    from quorumlog.client.producing.deduplication import table_of_ids
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.kinds import BackupKind, check_restorable
 
@@ -804,6 +806,15 @@ def topic_restore(
                     keep_expired=keep_expired,
                     on_expiry=partial(print_expired, context),
                 )
+                metadata, _ = await point.metadata()
+                if metadata.has_topic(table_of_ids(name)):  # so files may have been imported
+                    try:
+                        layout = await client._leader_calls.identify(topic, context.timeout_s)
+                        history = History(client, topic, layout)
+                        await history.store_restored_ends(restored.end_offsets)
+                    except QuorumlogError as error:
+                        note = f"an import of a file will not notice the restored rows: {error}"
+                        restored = replace(restored, notes=[*restored.notes, note])
         if context.json:
             more = {**asdict(restored), "complete": not shortfalls.lines}
             print_json({"topic": topic, **_point_document(point), **more})

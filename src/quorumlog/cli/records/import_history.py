@@ -13,6 +13,7 @@ same name::
     path/SHA-256        the id of the last import of a file with this absolute path
     progress/ID         a ``Progress`` as JSON
     details/ID          ``Details`` as JSON
+    restored            the end offsets with which ``topic restore`` has created the topic, as JSON
 
 Release 0.3 writes no details, and fails on a progress with a field that it does not know.
 """
@@ -61,6 +62,7 @@ class Details(NamedTuple):
         ends_with_newline: whether the last imported line had its end. None if that is unknown.
         skip_records: the value of ``--skip-records``, or 0.
         has_waiting_line: a half-written last line was left for the next import.
+        whole_lines_digest: the hash of all records but the last, if the last line had no end.
     """
 
     name: str = ""
@@ -70,6 +72,7 @@ class Details(NamedTuple):
     ends_with_newline: bool | None = None
     skip_records: int = 0
     has_waiting_line: bool = False
+    whole_lines_digest: str = ""
 
 
 class Import(NamedTuple):
@@ -149,17 +152,28 @@ class History:
         """Return the import to which a key of a content or of a path points."""
         return self.imports.get(self._values.get(key or "", ""))
 
+    def latest(self) -> Import | None:
+        """Return the import whose progress was stored last."""
+        return max(
+            self.imports.values(),
+            key=lambda each: self._revisions[f"progress/{each.id}"],
+            default=None,
+        )
+
+    def restored_ends(self) -> dict[int, int]:
+        """Return the end of the restored records by partition. No import accounts for them."""
+        return dict(enumerate(json.loads(self._values.get("restored", "[]"))))
+
+    async def store_restored_ends(self, end_offsets: Sequence[int]) -> None:
+        await self._table.put(self._prefix + "restored", json.dumps(list(end_offsets)).encode())
+
     def stopped_in_release_0_3(self) -> Import | None:
         """Return the latest import, if release 0.3 has left it unfinished.
 
         That release stopped at a bad row. The next file is then probably a corrected copy, and
         there is no sample by which to recognize it.
         """
-        latest = max(
-            self.imports.values(),
-            key=lambda each: self._revisions[f"progress/{each.id}"],
-            default=None,
-        )
+        latest = self.latest()
         if latest is None or latest.progress.is_finished or latest.details.sample:
             return None
         return latest

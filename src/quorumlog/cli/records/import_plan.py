@@ -18,18 +18,23 @@ snapshots. The rows cannot show which, so the earlier import decides:
   half of them is refused.
 - After a whole import, a file that shares half of its rows is refused, even if it begins with them.
   The user says which it is, with ``--skip-records`` or ``--snapshot``.
+
+A snapshot is known by its path, because its rows may return to those of an older one.
+``--skip-records`` is offered and accepted for a changed file or a copy only if a digest proves that
+the skipped records are the imported ones.
 """
 
 import os
 import uuid
 from collections.abc import Container, Sequence
-from itertools import islice
 from typing import Final, NamedTuple
 
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.file_check import CheckedFile, digests_of
 from quorumlog.cli.records.import_history import Details, History, Import
 from quorumlog.errors import InvalidArgument
+
+OWN_FILE_ADVICE: Final = "import the missing rows from a file of their own with --again"
 
 _NAME_CHARACTERS: Final = 80
 """Of the name of a file in its details, which must fit into a transaction beside any record."""
@@ -59,6 +64,7 @@ class Step(NamedTuple):
     def details(self) -> Details:
         """What the history keeps about the file."""
         file = self.file
+        whole_lines = file.records - 1 if file.ends_with_newline is False else 0
         return Details(
             name=os.path.basename(file.input.name)[:_NAME_CHARACTERS],
             sample=[each.hex() for each in file.sample],
@@ -67,6 +73,7 @@ class Step(NamedTuple):
             ends_with_newline=file.ends_with_newline,
             skip_records=self.skip_records,
             has_waiting_line=file.has_waiting_line,
+            whole_lines_digest=digests_of(file.blocks(), {whole_lines}).get(whole_lines, ""),
         )
 
 
@@ -121,9 +128,16 @@ class Planner:
         by_path = self._history.find(file.path_key)
         by_content = self._history.find(file.content_key)
         own = [] if by_path is None else [by_path]
-        if by_content is not None and by_content.id not in self._taken:
+        if by_content and by_content.id not in self._taken and self._may_copy(file, by_content):
             own.append(by_content)
         return own
+
+    def _may_copy(self, file: CheckedFile, earlier: Import) -> bool:
+        """Whether ``file`` may continue the import of another path, as a copy of its file."""
+        if not self._is_snapshot:
+            return True
+        is_pipe = file.path_key is None
+        return earlier == self._history.latest() and (is_pipe or not earlier.progress.is_finished)
 
     def _other_imports(self) -> list[Import]:
         return [each for each in self._history.imports.values() if each.id not in self._taken]
@@ -136,7 +150,8 @@ class Planner:
         return [
             each
             for each in self._other_imports()
-            if each.is_partial or (is_part and each.progress.records == file.records)
+            if (each.is_partial or (is_part and each.progress.records == file.records))
+            and self._may_copy(file, each)
         ]
 
     def _continuation(self, file: CheckedFile, candidates: list[Import]) -> Step | None:
@@ -200,23 +215,59 @@ class Planner:
         return step._replace(is_stored=is_stored)
 
     def _skipping(self, file: CheckedFile, step: Step | None, count: int) -> Step | None:
-        """Return the step for ``--skip-records``, or None if the option does not apply."""
+        """Return the step for ``--skip-records``, or None if the option does not apply.
+
+        The number is taken on trust only for a file that no earlier import resembles.
+        """
         if count > file.records:
             raise InvalidArgument(
                 f"--skip-records must be at most {file.records}, the number of records in the "
                 f"file, not {count}"
             )
-        if step is not None:
-            return step._replace(skipped=max(step.skipped, count), skip_records=count)
+        if step is not None and count <= step.skipped:
+            return step._replace(skip_records=count)
         for earlier in self._own_imports(file):
             if earlier.details.skip_records == count and earlier.progress.records > count:
                 # The option is left over from an earlier command, which has appended more since.
                 return None
+        related = [step.earlier] if step and step.earlier else self._related_imports(file)
+        if related and not any(count == self._proven_count(file, each) for each in related):
+            raise InvalidArgument(
+                f"--skip-records {count} could lose rows, because the first {count} of the file "
+                f"are not known to be those of the import of {self._records_of(related[0])}: "
+                f"{self._advice(file, related[0])}"
+            )
+        if step is not None:
+            return step._replace(skipped=count, skip_records=count)
         # A grown copy continues the import of its original. Otherwise that file could grow too, and
         # append the same rows.
         originals = [each for each in self._other_imports() if each.progress.records == count]
         step = self._continuation(file, originals) or _new_step(file)
         return step._replace(skipped=count, skip_records=count)
+
+    def _related_imports(self, file: CheckedFile) -> list[Import]:
+        """Return the imports of which ``file`` is, or may be, a changed copy."""
+        others = self._other_imports()
+        unsampled = [each for each in others if not each.sample]
+        stopped = self._history.stopped_in_release_0_3()
+        return self._own_imports(file) or [
+            *(each for each in others if file.resembles(each.sample) or each == stopped),
+            *(step.earlier for step in self._matching_steps(file, unsampled) if step.earlier),
+        ]
+
+    def _proven_count(self, file: CheckedFile, earlier: Import) -> int:
+        """Return the number of first records of ``file`` that ``earlier`` has provably appended.
+        It is 0 if there is no proof."""
+        if steps := self._matching_steps(file, [earlier]):
+            return steps[0].skipped
+        count, details = earlier.progress.records, earlier.details
+        if earlier == self._history.find(file.content_key):  # only the options differ
+            has_same_rows = file.bad_rows == details.bad_rows and (
+                not file.bad_rows or file.bad_rows_digest(file.bad_rows) == details.bad_rows_digest
+            )
+            return count if has_same_rows and count <= file.records else 0
+        digest = digests_of(file.blocks(), {count - 1}).get(count - 1)
+        return count - 1 if digest == details.whole_lines_digest else 0
 
     def _check_is_new(self, file: CheckedFile) -> None:
         """Raise InvalidArgument if ``file`` is a changed file, or probably a corrected copy."""
@@ -259,8 +310,8 @@ class Planner:
             earlier = max(similar, key=lambda each: each.progress.records)
             relation = "shares many rows with"
             remedy = "import a file that has only the new and the corrected rows"
-            if earlier.progress.records < file.records:
-                remedy += f"; or {_skipping_advice(file, earlier.progress.records)}"
+            if count := self._proven_count(file, earlier):
+                remedy += f"; or {_skipping_advice(count, earlier)}"
         else:
             return
         original = repr(earlier.details.name) if earlier.details.name else "another file"
@@ -289,39 +340,33 @@ class Planner:
 
     def _advice(self, file: CheckedFile, earlier: Import) -> str:
         """Return the ways to go on with a file that differs from the ``earlier`` one."""
-        count = earlier.progress.records
         alone = "import this file alone, and " if len(self._files) > 1 else ""
-        ways = []
         if file.bad_rows < earlier.details.bad_rows:
             # The corrected rows are among the imported ones, so no number separates the two kinds.
-            ways.append(
+            way = (
                 "to add corrected rows, leave them in this file as they were, and import them "
                 "from the file of --store-rejects"
             )
-        else:
-            if count < file.records:
-                ways.append(_skipping_advice(file, count))
-            if earlier.details.ends_with_newline is False and 1 < count <= file.records:
-                ways.append(
-                    "if the last imported line was half-written, pass --skip-records "
-                    f"{count - 1} to append it again with the rest"
-                )
-        if not ways and count == file.records:
+        elif not (count := self._proven_count(file, earlier)):
+            way = OWN_FILE_ADVICE
+        elif count == file.records:
             return (
                 f"the topic already has as many records as the file, so {alone}pass --skip-records "
-                f"{count} to count it as imported; or pass --again only to append all rows a "
-                "second time"
+                f"{file.records} to count it as imported; or pass --again only to append all rows "
+                "a second time"
             )
-        ways.append("pass --again to append the whole file")
-        return alone + "; or ".join(ways)
+        else:
+            way = _skipping_advice(count, earlier)
+        return f"{alone}{way}; or pass --again to append the whole file"
 
 
-def _skipping_advice(file: CheckedFile, count: int) -> str:
-    last = next(islice(file.numbers(), count - 1, None))
-    return (
-        f"if the imported rows end at {file.unit} {last}, pass --skip-records {count} to append "
-        "only the rest"
-    )
+def _skipping_advice(count: int, earlier: Import) -> str:
+    if count < earlier.progress.records:
+        return (
+            f"if the last imported line was half-written, pass --skip-records {count} to append it "
+            "again with the rest"
+        )
+    return f"pass --skip-records {count} to append only the rest"
 
 
 def _new_step(file: CheckedFile) -> Step:

@@ -37,6 +37,7 @@ from quorumlog.cli.records.import_plan import Planner, Step
 from quorumlog.cli.records.produce_request import Request
 from quorumlog.cli.records.progress import ImportTally, Progress, Tally
 from quorumlog.cli.records.reinterpretation import reinterpret
+from quorumlog.cli.records.restored_rows import check_not_restored
 from quorumlog.cli.records.sending import send
 from quorumlog.cli.records.set_aside import set_aside
 from quorumlog.errors import ComparisonFailed, InvalidArgument, UnknownTopic
@@ -95,6 +96,10 @@ class ImportRun:
                 await client._leader_calls.require_event_times(request.topic, timeout_s)
             self.waiting = [file.input.name for file in files if file.has_waiting_line]
             steps = self._plan(files)
+            appends_all = request.again or (request.snapshot and not request.skip_records)
+            if self._history is not None and not appends_all:
+                ends = self._history.restored_ends()
+                await check_not_restored(client, request.topic, ends, steps)
             if request.dry_run:
                 print_dry_run(request, self._format, steps)
             self._check_bad_rows(files)
