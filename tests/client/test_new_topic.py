@@ -111,3 +111,26 @@ async def test_exist_ok_accepts_what_an_operator_has_changed_and_a_safer_topic()
         assert (await client.create_topic("t", **stated)).retention_ms == 1000
         with pytest.raises(quorumlog.TopicExists, match="retention_records=-1 instead of 9"):
             await client.create_topic("t", retention_records=9, **stated)
+
+
+async def test_exist_ok_accepts_a_setting_that_an_operator_has_changed_back():
+    async with quorumlog.connect_async("memory:") as client:
+        await client.create_topic("t")
+        await client.alter_topic("t", retention_ms=5000)
+        await client.alter_topic("t", retention_ms=-1)
+        await client.create_topic("t", retention_ms=5000, exist_ok=True)
+
+
+@pytest.mark.parametrize("is_created_by_0_8", [False, True])
+async def test_exist_ok_accepts_what_was_altered_under_0_8(monkeypatch, is_created_by_0_8):
+    admin = "quorumlog.server.admin.topics"
+    monkeypatch.setattr(f"{admin}.alteration_marks", lambda names: [])
+    if is_created_by_0_8:
+        monkeypatch.setattr(f"{admin}.creation_marks", lambda settings: [])
+    stated = {"retention_ms": 5000, "retention_records": 9, "fsync": "always", "exist_ok": True}
+    async with quorumlog.connect_async("memory:") as client:
+        await client.create_topic("t", **stated)
+        await client.alter_topic("t", retention_ms=-1, retention_records=3, fsync="interval")
+        assert (await client.create_topic("t", **stated)).retention_ms == -1
+        with pytest.raises(quorumlog.TopicExists, match="with partitions=1 instead of 2:"):
+            await client.create_topic("t", 2, **stated)

@@ -409,9 +409,9 @@ async def _describe(
 
 def _kafka_settings(described: "TopicInfo", stored: Sequence[str]) -> str:
     """Format the settings that Kafka's clients see as the topic's own, if they have given any."""
-    from quorumlog.protocol.topic_config import ALTERED, kafka_edits_between, with_kafka_edits
+    from quorumlog.protocol.topic_config import ORIGINAL, kafka_edits_between, with_kafka_edits
 
-    if all(each.startswith(ALTERED) for each in stored):
+    if all(each.startswith(ORIGINAL) for each in stored):
         return ""
     from quorumlog.server.kafka.settings.meaning import given_settings
 

@@ -1,6 +1,6 @@
 """The settings of a topic, and the checks of their values."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
 from typing import Any, Final
@@ -215,18 +215,38 @@ PROMISES: Final = (
 
 _STRONGEST: Final = {"fsync": "always", "key_index": True, "protected": True}
 
+ORIGINAL: Final = "quorumlog.original"
+"""Among a topic's Kafka settings, this name says that the topic remembers the promises with which
+it was created. ``quorumlog.original.NAME`` has each that was not the default, and is empty once
+that setting was altered. No release shows unknown names to Kafka clients."""
+
+
+def creation_marks(settings: Message) -> list[str]:
+    """Return the edits with which a new topic remembers the promises in a TopicConfig message."""
+    config, defaults = TopicConfig._of_new_topic(settings), TopicConfig()
+    given = [name for name in PROMISES if getattr(config, name) != getattr(defaults, name)]
+    return [f"{ORIGINAL}=", *(f"{ORIGINAL}.{name}={getattr(config, name)}" for name in given)]
+
+
+def alteration_marks(names: Container[str]) -> list[str]:
+    """Return the edits with which a topic forgets the original values of these settings."""
+    return [f"{ORIGINAL}.{name}=" for name in PROMISES if name in names]
+
 
 def contradictions(stated: Message, actual: Any) -> list[str]:
-    """Describe the promises in ``stated`` that a topic does not keep, unless they were altered
-    after its creation. Both are TopicConfig messages, and ``actual`` is that of the topic."""
+    """Describe the promises in ``stated`` that a topic has certainly never kept. Both are
+    TopicConfig messages, and ``actual`` is that of the topic."""
     marks = with_kafka_edits({}, actual.kafka_settings)
-    config = TopicConfig()._changed_by(actual)
+    if ORIGINAL not in marks:
+        return []  # an operator may have altered any of them
+    config, defaults = TopicConfig()._changed_by(actual), TopicConfig()
     found = []
     for setting, wanted in stated.ListFields():
-        name = setting.name
-        if name in PROMISES and ALTERED + name not in marks:
+        if (name := setting.name) in PROMISES:
             value = getattr(config, name)
-            if value not in (wanted, _STRONGEST.get(name)):
+            original = marks.get(f"{ORIGINAL}.{name}", str(getattr(defaults, name)))
+            # A node of release 0.8 alters a setting without a mark.
+            if str(value) == original and value not in (wanted, _STRONGEST.get(name)):
                 found.append(f"{name}={value!r} instead of {wanted!r}")
     return found
 
@@ -270,12 +290,6 @@ def check_table(config: TopicConfig, partitions: int) -> None:
 # The metadata keeps their names and texts beside the TopicConfig, and knows nothing of their
 # meaning. Messages carry them as *edits*: "name=value" sets one, and "name" removes it. So a change
 # keeps the settings that it does not name.
-
-
-ALTERED: Final = "quorumlog.altered."
-"""Among these settings, this prefix and the name of a promised setting mark that it was altered
-after the topic's creation. Every release keeps unknown names there, and shows them to no client of
-Kafka."""
 
 
 def kafka_edits_between(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:

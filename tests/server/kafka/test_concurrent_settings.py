@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorumlog.protocol.topic_config import ALTERED, TopicConfig
+from quorumlog.protocol.topic_config import ORIGINAL, TopicConfig
 from quorumlog.server.kafka.settings.changing import Edit, change_of
 from quorumlog.server.kafka.settings.meaning import policy_of
 from quorumlog.server.kafka.settings.shown import Resource
@@ -43,7 +43,7 @@ async def test_a_change_that_was_overtaken_is_computed_again(edits, monkeypatch)
         )
     topic = broker.metadata.topic("t")
     assert topic.config == TopicConfig(cleanup="compact")
-    given = {name: text for name, text in topic.kafka_settings.items() if ALTERED not in name}
+    given = {name: text for name, text in topic.kafka_settings.items() if ORIGINAL not in name}
     assert given == {"cleanup.policy": "compact", "retention.ms": "1000"}
     assert len(requests) == 3
 

@@ -4,7 +4,7 @@ import pytest
 
 from quorumlog import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.topic_config import MAX_KAFKA_SETTINGS_BYTES
+from quorumlog.protocol.topic_config import MAX_KAFKA_SETTINGS_BYTES, ORIGINAL
 from quorumlog.server.access.callers import LOCAL_CALLER
 from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.state import MetadataState
@@ -63,4 +63,4 @@ async def test_restores_keep_them(site):
     await site.send("t", b"x")
     await site.back_up()
     await site.restore_topic("t", "copy")
-    assert site.cluster.metadata.topic("copy").kafka_settings == GIVEN
+    assert site.cluster.metadata.topic("copy").kafka_settings == GIVEN | {ORIGINAL: ""}

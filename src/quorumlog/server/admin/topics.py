@@ -29,7 +29,7 @@ from quorumlog._base.runtime.tasks import gather
 from quorumlog.errors import CodecUnavailable, InvalidArgument, NotFound, Unavailable
 from quorumlog.log.format.libraries import NAMES, is_available
 from quorumlog.protocol.names import LOCKS_TABLE
-from quorumlog.protocol.topic_config import ALTERED, PROMISES, TopicConfig
+from quorumlog.protocol.topic_config import TopicConfig, alteration_marks, creation_marks
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
 from quorumlog.server.admin.metadata_commands import apply_command
@@ -118,6 +118,9 @@ class TopicAdmin:
         command = creation(
             self._broker, name, partitions, replicas, settings, owner, assignments=assignments
         )
+        if self._broker.metadata.has_level(LEVEL_0_4):
+            config = command.create_topic.config
+            config.kafka_settings.extend(creation_marks(config))
         await apply_command(self._broker, command)
         return self._broker.metadata.topic(name)
 
@@ -164,7 +167,7 @@ class TopicAdmin:
             topic_id = await self._guard.check_becomes_table(name, topic_id)
         if self._broker.metadata.has_level(LEVEL_0_4):
             # A program that states the earlier values in `create_topic` must still start.
-            config.kafka_settings.extend(f"{ALTERED}{it}=" for it in PROMISES if it in settings)
+            config.kafka_settings.extend(alteration_marks(settings))
         alive = self._broker.alive_nodes()
         candidates = _Candidates(alive)
         usable = await self._nodes_for_altered(name, config, alive, partitions, replicas)

@@ -43,7 +43,7 @@ from quorumlog.log.format.compression import for_any_reader
 from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.protocol._pb import backup_pb2 as pb
-from quorumlog.protocol.topic_config import AS_PRODUCED, kafka_edits_between
+from quorumlog.protocol.topic_config import AS_PRODUCED, ORIGINAL, kafka_edits_between
 from quorumlog.protocol.topic_id import text_of, topic_id_of
 from quorumlog.replication.core.members import Members
 from quorumlog.server.metadata.growth import count_machines, with_target
@@ -152,10 +152,11 @@ async def restore_topic(
         raise
     notes = [note for each in sources for note in each.notes]
     notes += [*point.notes, *tokens.notes, *transactions.notes, *on_deleted]
-    if topic.kafka_settings and not staged.kafka_settings:
+    given = {name: it for name, it in topic.kafka_settings.items() if not name.startswith(ORIGINAL)}
+    if given and not staged.kafka_settings:
         notes.append(
             "the settings that Kafka's clients have given need feature level 0.4: raise the level, "
-            f"and set them again: {' '.join(kafka_edits_between({}, topic.kafka_settings))}"
+            f"and set them again: {' '.join(kafka_edits_between({}, given))}"
         )
     return RestoredTopic([each.log.end.next_offset for each in sources], notes, expired)
 

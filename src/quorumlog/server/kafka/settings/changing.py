@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.topic_config import (
-    ALTERED,
     COMPACT,
     DELETE,
+    ORIGINAL,
     UNSET,
     TopicConfig,
     check_cleanup,
@@ -155,7 +155,7 @@ def change_of(
                 for name, text in new.items()
                 if name in named or stored.get(name) == text or derived.get(name) != text
             }
-            wanted |= {name: text for name, text in stored.items() if name.startswith(ALTERED)}
+            wanted |= {name: text for name, text in stored.items() if name.startswith(ORIGINAL)}
             return _change(before, after, stored, wanted)
     except InvalidArgument as error:
         raise invalid(str(error)) from error
