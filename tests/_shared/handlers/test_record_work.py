@@ -272,3 +272,25 @@ async def test_transactions_of_handlers_write_each_output_once(cluster, client, 
         await consumer.work(handle, batch_size=batch_size, max_attempts=2)
     await asyncio.sleep(1)
     assert [int(each.value) for each in await stored(client, "out")] == list(range(20))
+
+
+@pytest.mark.parametrize("is_decorated", [False, True])
+@both_kinds
+@on_nodes(1)
+async def test_a_task_that_the_handler_returns_is_a_part_of_it(cluster, client, kind, is_decorated):
+    async def store(record):
+        await asyncio.sleep(1)
+        if record.value == 2:
+            raise OSError("the database is down")
+
+    async def handle(record):
+        return asyncio.create_task(store(record))
+
+    async def decorated(record):
+        return handle(record)
+
+    await fill(client, 4)
+    async with reader(client, kind) as consumer:
+        with pytest.raises(OSError, match="is down"):
+            await consumer.work(decorated if is_decorated else handle)
+    assert await rest(client, kind) == [2, 3]

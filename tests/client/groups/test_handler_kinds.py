@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from quorumlog import AsyncClient, Client, InvalidArgument
+from quorumlog import AsyncClient, Client, InvalidArgument, RetryLater
 from quorumlog.testing import MemoryNode
 from support import function_kinds as kinds
 from support.function_kinds import KINDS
@@ -185,3 +185,37 @@ def test_callback_of_a_group_in_a_task(node, kind):
     else:
         with pytest.raises(InvalidArgument, match="on_assigned is a generator"):
             asyncio.run(read())
+
+
+@pytest.mark.parametrize("start", ["task", "thread"])
+@pytest.mark.parametrize("is_decorated", [False, True])
+def test_a_job_fails_with_the_future_that_its_handler_returns(node, client, start, is_decorated):
+    def fail():
+        raise RetryLater(delay_s=0)
+
+    def make_handler(run):
+        async def handle(job):
+            if job.offset in failed:
+                return run(job)
+            failed.add(job.offset)
+            if start == "thread":
+                return pool.submit(fail)
+            return asyncio.create_task(asyncio.to_thread(fail))
+
+        return functools.wraps(handle)(lambda job: handle(job)) if is_decorated else handle
+
+    failed = set()
+    with ThreadPoolExecutor(1) as pool:
+        assert sorted(work_in_tasks(node, make_handler, lambda job: job.offset)) == [0, 1]
+
+
+async def test_synchronous_work_does_not_finish_a_record_with_a_task(client):
+    """As in a notebook, whose event loop cannot run the task until ``work`` has returned."""
+    pending = asyncio.get_running_loop().create_future()
+    with client.consumer("in", group="g", follow=False) as consumer:
+        with pytest.raises(InvalidArgument, match="AsyncClient"):
+            consumer.work(lambda record: pending)
+    offsets = []
+    with client.consumer("in", group="g", follow=False) as consumer:
+        consumer.work(lambda record: offsets.append(record.offset))
+    assert offsets == [0, 1]

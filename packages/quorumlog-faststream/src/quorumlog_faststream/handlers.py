@@ -15,6 +15,7 @@ from faststream.exceptions import SetupError
 
 from quorumlog import ConfigError
 from quorumlog._base.runtime import callables
+from quorumlog._shared.handlers.coroutines import finished
 from quorumlog_faststream.sources import Delivery
 
 DELIVERY: Final[ContextVar[Delivery]] = ContextVar("delivery")
@@ -52,6 +53,6 @@ def checked(handler: Callable[..., Any]) -> Callable[..., Any]:
     async def call(*args: Any, **named: Any) -> object:
         # A decorator may return the coroutine, or run it itself, which needs a thread.
         result = handler(*args, **named) if is_async else await to_async(plain)(*args, **named)
-        return check(callables.refuse_generator, await callables.awaited(result))
+        return check(callables.refuse_generator, await finished(await callables.awaited(result)))
 
     return call

@@ -67,8 +67,16 @@ def ran(what: str, result: T) -> T:
 
 
 def joined(result: object) -> object:
-    """Block until the end of a call that a decorator has passed to an executor."""
-    return result.result() if isinstance(result, Future) else result
+    """Block until the end of the work that a handler has passed to an executor. Raises ConfigError
+    for a task or a future of asyncio, whose event loop may be the one that this would block."""
+    if isinstance(result, Future):
+        return result.result()
+    if result is not None and inspect.isawaitable(result) and hasattr(result, "add_done_callback"):
+        raise ConfigError(
+            "a plain handler has returned a task or a future of asyncio, which nothing awaits: "
+            "write an `async def` handler, and use `AsyncClient` for `work`"
+        )
+    return result
 
 
 async def awaited(result: object) -> object:

@@ -1,7 +1,7 @@
 """Calls an ``async def`` handler, also if a decorator has made it a plain function.
 
-A record is finished when its handler has returned. If a wrapper only returned a coroutine or a
-future, that would be before its work is done. So this awaits these too.
+A record is finished when its handler has returned. If it or a wrapper only returned a coroutine, a
+task or a future, that would be before its work is done. So this awaits these too.
 """
 
 import asyncio
@@ -28,15 +28,25 @@ def awaiting(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], Await
 
     async def call(job: object) -> object:
         result = await cast("Awaitable[object]", handler(job))
-        if result is not None and inspect.iscoroutine(result):
-            return await callables.awaited(result)
-        return result
+        return None if result is None else await finished(result)
 
     if callables.is_async(handler):
         yield call
     else:
         with closing(HandlerThreads(MAX_CONCURRENCY)) as threads:
             yield _Decorated(handler, threads).call
+
+
+async def finished(result: object) -> object:
+    """Wait for the work that a handler has returned. Other awaitables are only values here."""
+    while True:
+        if isinstance(result, Future):  # the work runs in a thread
+            note_function(result)
+            result = await asyncio.wrap_future(result)
+        elif inspect.iscoroutine(result) or asyncio.isfuture(result):
+            result = await result
+        else:
+            return result
 
 
 class _Decorated:
@@ -54,11 +64,10 @@ class _Decorated:
 
     async def call(self, job: object) -> object:
         result = self._handler(job) if self._is_for_loop else await self._call_in_thread(job)
-        if isinstance(result, Future):  # the decorator has passed the call to a thread
-            note_function(result)
-            return await asyncio.wrap_future(result)
-        self._is_for_loop = self._is_for_loop or inspect.isawaitable(result)
-        return await callables.awaited(result)
+        if inspect.isawaitable(result) and not isinstance(result, Future):
+            self._is_for_loop = True
+            result = await result
+        return await finished(result)
 
     async def _call_in_thread(self, job: object) -> object:
         context = copy_context()
