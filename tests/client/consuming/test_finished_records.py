@@ -420,3 +420,10 @@ def test_an_arrow_stream_ends_automatic_commits(client, kind):
     with kind(client, auto_commit_s=0.01, follow=False) as consumer:
         assert consumer.to_arrow().read_all().num_rows == 10
     assert committed(client) == 0
+
+
+@KINDS
+def test_the_refusal_of_a_loop_says_what_a_commit_covers(client, kind):
+    advice = "earlier records of its partition, so let an error end the loop"
+    with kind(client) as consumer, pytest.raises(InvalidArgument, match=advice):
+        next(consumer)

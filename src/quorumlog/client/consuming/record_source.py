@@ -355,7 +355,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             raise InvalidArgument(
                 f"this consumer of {what} cannot know when a loop has finished a record: call "
                 "`consumer.work(handler)` instead, or create it with `auto_commit_s=None` and call "
-                "`consumer.commit(record)` for each finished record"
+                "`consumer.commit(record)` when a record is finished. That also commits the "
+                "earlier records of its partition, so let an error end the loop"
             )
 
     def _note_read(self, reader: object) -> None:
