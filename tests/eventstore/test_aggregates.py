@@ -175,11 +175,54 @@ def test_a_stored_snapshot_replaces_its_events(reopen):
     assert loaded(reopen(), version=2) == (301, 301)
 
 
+@pytest.mark.parametrize("snapshot_every", [None, 1, 16])
+def test_a_truncated_stream_has_a_state_only_if_that_is_allowed(reopen, snapshot_every):
+    def check_refused(store):
+        accounts = accounts_of(store, snapshot_every=snapshot_every)
+        for call in (
+            lambda: accounts.load("a"),
+            lambda: accounts.load("a", as_of=2),
+            lambda: accounts.execute("a", Account.move, 50),
+        ):
+            with pytest.raises(quorumlog.ConfigError, match=r"version 1.*allow_truncated=True"):
+                call()
+        assert store.load("a").version == 2
+
+    store = reopen()
+    store.append("a", Moved(100), Moved(-30), Moved(5))
+    assert loaded(store, snapshot_every=snapshot_every)[0] == 75
+    store.truncate("a", 1)
+    check_refused(store)
+    assert loaded(store, snapshot_every=snapshot_every, allow_truncated=True)[0] == -25
+    check_refused(store)
+    check_refused(reopen())
+
+
+def test_a_trimmed_stream_has_no_state(client):
+    store = client.event_store("trimmed-accounts", types=types)
+    store.append("a", Moved(100))
+    store.append("a", Moved(-30))
+    client.delete_before("trimmed-accounts", 0, 1, force=True)
+    with pytest.raises(quorumlog.ConfigError, match="allow_truncated"):
+        loaded(store)
+
+
+def test_a_stream_that_was_deleted_and_scavenged_is_not_truncated(tmp_path):
+    with quorumlog.open_event_store(tmp_path, types=types) as store:
+        for amount in (100, 30):
+            store.append("a", Moved(amount))
+            store.delete("a")
+        store.append("a", Moved(5))
+        store.scavenge()
+    with quorumlog.open_event_store(tmp_path, types=types) as store:
+        assert loaded(store)[0] == loaded(store, version=2, snapshot_every=None)[0] == 5
+
+
 def test_deleted_events_leave_the_state(store):
     store.append("a", *[Moved(1)] * 40)
     loaded(store)
     store.truncate("a", 5)
-    assert loaded(store) == (35, 35)
+    assert loaded(store, allow_truncated=True) == (35, 35)
     store.delete("a")
     assert accounts_of(store).execute("a", Account.move, 2).state.balance == 2
     store.delete("a")

@@ -40,7 +40,7 @@ def describe(event):
 
 
 def histories_of(store, **options):
-    options = {"version": 1, "snapshot_every": 16} | options
+    options = {"version": 1, "snapshot_every": 16, "allow_truncated": True} | options
     return store.aggregates(History, History.apply, **options)
 
 

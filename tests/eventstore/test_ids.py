@@ -82,7 +82,9 @@ def test_a_command_is_recognized_after_its_first_events_were_truncated(is_scaven
         return [NewEvent(each, "noted") for each in ("closed", "reported", "opened")]
 
     with quorumlog.open_event_store(None) as store:
-        books = store.aggregates(list, lambda state, event: [*state, event.data], version=1)
+        books = store.aggregates(
+            list, lambda state, event: [*state, event.data], allow_truncated=True
+        )
         store.append("books", NewEvent("earlier", "noted"))
         first = books.execute("books", close_books, command_id="2026").appended
         store.truncate("books", first.version)

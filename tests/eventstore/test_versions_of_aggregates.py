@@ -26,8 +26,8 @@ def add(store, *numbers):
     store.append("a", *(NewEvent(number, "added", timestamp=DAY) for number in numbers))
 
 
-def as_of(store, point):
-    found = lists_of(store).load("a", as_of=point)
+def as_of(store, point, **options):
+    found = lists_of(store, **options).load("a", as_of=point)
     return found.state, found.version
 
 
@@ -112,7 +112,7 @@ def test_an_append_to_an_embedded_log_during_the_load_is_not_in_the_past(monkeyp
 def test_a_state_whose_events_are_gone_is_not_invented(store):
     add(store, *range(5))
     store.truncate("a", 3)
-    assert as_of(store, 3) == ([3], 3)
+    assert as_of(store, 3, allow_truncated=True) == ([3], 3)
     for point in (2, DAY):
         with pytest.raises(quorumlog.NotFound, match="before version 3"):
             as_of(store, point)

@@ -123,7 +123,9 @@ class Reader:
         return Answer("fold", stream, list(self._aggregates.load(stream).state.positions))
 
     def _new_aggregates(self):
-        return self._store.aggregates(Folded, Folded.apply, version=1, snapshot_every=16)
+        return self._store.aggregates(
+            Folded, Folded.apply, version=1, snapshot_every=16, allow_truncated=True
+        )
 
 
 @contextmanager

@@ -51,13 +51,14 @@ async def _load(store, stream):
 
 
 async def _state(store, stream):
-    aggregate = await done(store.aggregates(list, noted, snapshot_every=None).load(stream))
+    aggregate = await done(store.aggregates(list, noted, allow_truncated=True).load(stream))
     return aggregate.state, aggregate.version
 
 
 async def _state_with_snapshot(store, stream):
     store._cache.drop(stream.encode())
-    aggregate = await done(store.aggregates(list, noted, version=1, snapshot_every=2).load(stream))
+    lists = store.aggregates(list, noted, version=1, snapshot_every=2, allow_truncated=True)
+    aggregate = await done(lists.load(stream))
     return aggregate.state, aggregate.version
 
 

@@ -77,7 +77,9 @@ async def test_a_cached_state_is_checked_at_a_node_of_release_0_3(tmp_path):
     listen = free_address()
     running = partial(_running, tmp_path, listen, free_address())
     async with AsyncClient(listen) as client:
-        totals = client.event_store("events").aggregates(int, lambda total, _: total + 1)
+        totals = client.event_store("events").aggregates(
+            int, lambda total, _: total + 1, allow_truncated=True
+        )
         other = client.event_store("events")
         with running(RELEASE_0_3):
             for _ in range(3):

@@ -593,6 +593,7 @@ class EventStore:
         version: int | None = None,
         snapshot_every: int | None = None,
         max_attempts: int | None = None,
+        allow_truncated: bool = False,
     ) -> "lazy.Aggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
@@ -614,6 +615,8 @@ class EventStore:
             max_attempts: how often a command is tried while other writers are faster. With a
                 number, you vouch that every call of a decision gives right events. None: up to 50
                 times, but only if a further call on the earlier state gives the same events again.
+            allow_truncated: fold the remaining events of a stream whose first ones were removed, by
+                ``truncate`` or retention. Otherwise its loads and commands raise ``ConfigError``.
 
         Raises:
             InvalidArgument: ``snapshot_every`` comes without ``version``.
@@ -622,7 +625,7 @@ class EventStore:
         from quorumlog.eventstore.aggregates.api import Aggregates
         from quorumlog.eventstore.aggregates.engine import Engine
 
-        engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
+        engine = Engine(self, cls, fold, version, snapshot_every, max_attempts, allow_truncated)
         return Aggregates(engine, self._calls)
 
     @cached_property

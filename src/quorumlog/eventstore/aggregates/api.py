@@ -41,7 +41,7 @@ class Aggregates(Generic[S]):
         A time includes all events of its millisecond. Only a store object's own last 10,000 appends
         can be told apart more finely, so keep a ``version`` for an exact point.
 
-        In an earlier state, truncated events are omitted, and erased events stay erased.
+        Erased events are also erased in an earlier state.
 
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.
@@ -49,6 +49,7 @@ class Aggregates(Generic[S]):
 
         Raises:
             NotFound: the stream has events, but those up to ``as_of`` were truncated or deleted.
+            ConfigError: its first events are gone, and ``aggregates`` got no ``allow_truncated``.
         """
         return finish(self._engine.load(stream, as_of))
 
@@ -107,7 +108,7 @@ class AsyncAggregates(Generic[S]):
         A time includes all events of its millisecond. Only a store object's own last 10,000 appends
         can be told apart more finely, so keep a ``version`` for an exact point.
 
-        In an earlier state, truncated events are omitted, and erased events stay erased.
+        Erased events are also erased in an earlier state.
 
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.
@@ -115,6 +116,7 @@ class AsyncAggregates(Generic[S]):
 
         Raises:
             NotFound: the stream has events, but those up to ``as_of`` were truncated or deleted.
+            ConfigError: its first events are gone, and ``aggregates`` got no ``allow_truncated``.
         """
         return await self._engine.load(stream, as_of)
 

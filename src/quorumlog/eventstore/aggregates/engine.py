@@ -169,10 +169,11 @@ class Engine(Generic[S]):
         version: int | None,
         snapshot_every: int | None,
         max_attempts: int | None,
+        allow_truncated: bool,
     ) -> None:
         self._store = store
         self._calls = store._calls
-        self._states = States(store, cls, fold, version, snapshot_every)
+        self._states = States(store, cls, fold, version, snapshot_every, allow_truncated)
         self._retries = Retries(max_attempts, "aggregates")
 
     async def load(self, stream: str, as_of: int | datetime | None) -> Aggregate[S]:

@@ -13,6 +13,7 @@ The result is kept in memory, and is stored after every ``snapshot_every`` recor
 A snapshot is valid only if the stream still begins with its first record, still has its last
 record, and if the same subject keys exist. Each use checks this. So deletions, restores and
 erasures need not find the snapshots, and the result is always that of folding all events.
+A stream that has lost its first events has no state, unless the program allows that.
 
 The stream had these events at one moment: that of the read which names its end. So the first record
 is checked after that read. If a deletion overtakes a later read, the search begins again.
@@ -113,6 +114,7 @@ class States(Generic[S]):
         fold: Callable[[S, Event], S | None],
         version: int | None,
         snapshot_every: int | None,
+        allow_truncated: bool,
     ) -> None:
         _check_class(cls)
         callables.check_plain(_FOLD, fold)
@@ -122,6 +124,7 @@ class States(Generic[S]):
         self._cache = store._cache
         self._cls = cls
         self._fold = fold
+        self._allows_truncated = checks.flag("allow_truncated", allow_truncated)
         self._version = checks.number("version", 1 if version is None else version)
         self._kind = cls, fold, self._version
         """Aggregates with an equal value share their snapshots in memory."""
@@ -218,6 +221,7 @@ class States(Generic[S]):
             count = min(self._snapshot_every, _MAX_TAIL_RECORDS)
             tail = await self._calls.result(self._reads.tail(key, count))
             if tail.is_whole and len(tail.records) < count:
+                self._check_start(key, tail.records)
                 return await self._advanced(None, tail.records)
             stored = await self._read_stored(key)
             if stored and (current := await self._continued(key, stored, tail.records)):
@@ -229,9 +233,25 @@ class States(Generic[S]):
         while True:
             cursor = KeyCursor(key)
             try:
-                return await self._advanced(None, await self.page(cursor, until), cursor, until)
+                page = await self.page(cursor, until)
+                self._check_start(key, page)
+                return await self._advanced(None, page, cursor, until)
             except Overtaken:
                 continue
+
+    def _check_start(self, key: bytes, records: Sequence[VersionedRecord]) -> None:
+        """Raise ConfigError if the oldest ``records`` of a stream would give a wrong state."""
+        if records and not self._may_begin_with(records[0]):
+            raise ConfigError(
+                f"stream {key.decode()!r} no longer has its events before version "
+                f"{records[0].version}, so its state could be wrong. If the remaining events give "
+                "the right state, as when the first one carries a balance over, write "
+                "`store.aggregates(cls, fold, allow_truncated=True)`"
+            )
+
+    def _may_begin_with(self, oldest: VersionedRecord) -> bool:
+        # After its deletion, a stream begins anew, although its versions continue.
+        return self._allows_truncated or oldest.version == 0 or oldest.value is None
 
     async def _continued(
         self, key: bytes, base: Snapshot, tail: Sequence[VersionedRecord] = ()
@@ -255,7 +275,8 @@ class States(Generic[S]):
             page = await self.page(rest)
         if not page or Anchor.of(page[0]) != base.last:
             return None
-        if await self._first_version(key) != base.first:
+        oldest = await self._calls.result(self._reads.first(key))
+        if _start_of(oldest) != base.first or not (oldest and self._may_begin_with(oldest)):
             return None
         try:
             return await self._advanced(base, page[1:], rest)
@@ -264,9 +285,7 @@ class States(Generic[S]):
 
     async def _first_version(self, key: bytes) -> int | None:
         """The version at which the events of a stream begin. None: it has no records."""
-        oldest = await self._calls.result(self._reads.first(key))
-        # If the oldest record is the deletion of the stream, its events begin one version later.
-        return None if oldest is None else oldest.version + (oldest.value is None)
+        return _start_of(await self._calls.result(self._reads.first(key)))
 
     def _with_checked_keys(self, snapshot: Snapshot) -> Snapshot | None:
         """Return None if a subject key was forgotten or restored since the fold. Blocks."""
@@ -374,6 +393,11 @@ class States(Generic[S]):
                 if await self._first_version(key) != snapshot.first:
                     await self._calls.result(stored.drop(key))
         return snapshot
+
+
+def _start_of(oldest: VersionedRecord | None) -> int | None:
+    # If the oldest record is the deletion of the stream, its events begin one version later.
+    return None if oldest is None else oldest.version + (oldest.value is None)
 
 
 def _check_class(cls: object) -> None:
