@@ -276,3 +276,14 @@ async def test_two_holders_that_have_read_one_number_do_not_both_issue_the_next(
             await invoices.put("number", number, fencing_token=held.token)
         await paused.release()
         assert (await invoices.get("number")).value == 1001
+
+
+@everywhere
+async def test_none_is_no_revision(client):
+    table = client.table("no-revision")
+    await table.put("stock", b"5")
+    with pytest.raises(InvalidArgument, match="if entry else 0"):
+        await table.put("stock", b"1", if_revision=None)
+    with pytest.raises(InvalidArgument, match="if entry else 0"):
+        await table.delete("stock", if_revision=None)
+    assert (await table.get("stock")).value == b"5"

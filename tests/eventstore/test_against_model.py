@@ -21,10 +21,10 @@ class Stream:
     next_version: int = 0
     events: list[tuple[int, object]] = field(default_factory=list)
 
-    def meets(self, expected: int | KeyState | None) -> bool:
+    def meets(self, expected: int | KeyState) -> bool:
         if isinstance(expected, KeyState):
             return bool(self.events) == (expected is PRESENT)
-        return expected is None or self.next_version == expected + 1
+        return self.next_version == expected + 1
 
 
 class Model:
@@ -33,9 +33,9 @@ class Model:
         self.streams = {name: Stream() for name in ("a", "b", "ab")}
         self.log: list[tuple[str, int, object]] = []
 
-    def expectation(self, stream: Stream) -> int | KeyState | None:
+    def expectation(self, stream: Stream) -> int | KeyState:
         return self.rng.choice(
-            [None, ABSENT, PRESENT, max(stream.next_version - self.rng.randint(1, 2), 0)]
+            [ABSENT, PRESENT, max(stream.next_version - self.rng.randint(1, 2), 0)]
         )
 
     def append(self, store: Any) -> None:

@@ -119,7 +119,7 @@ def test_a_node_checks_the_cached_states_of_releases_0_4_and_0_5(stores, monkeyp
             return response
 
         monkeypatch.setattr(LeaderCalls, "call", send_span)
-        return stores[0].append("a", NewEvent(0, "t"), expected=99 if span else None)
+        return stores[0].append("a", NewEvent(0, "t"), expected=99 if span else ...)
 
     send, responses = LeaderCalls.call, []
     append()

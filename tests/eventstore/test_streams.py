@@ -73,11 +73,25 @@ def test_an_append_expects_a_version(store: Any) -> None:
     assert data_of(store.load("a")) == [0, 1, 2, 3, 4]
 
 
+def test_none_is_no_expected_version(store: Any) -> None:
+    store.append("a", event(0))
+    counts = store.aggregates(int, lambda count, _: count + 1)
+    for call in (
+        lambda: store.append("a", event(1), expected=None),
+        lambda: store.append_batch([("a", event(1))], expected={"a": None}),
+        lambda: store.delete("a", expected=None),
+        lambda: counts.execute("a", event, expected=None),
+    ):
+        with pytest.raises(InvalidArgument, match=r"ABSENT.*not None"):
+            call()
+    assert data_of(store.load("a")) == [0]
+
+
 def test_one_append_writes_several_streams_and_checks_others(store: Any) -> None:
     store.append("customer", event("named"))
     appended = store.append_batch(
         [("from", event(-5)), ("to", event(5)), ("from", event("closed"))],
-        expected={"from": ABSENT, "to": None, "customer": 0},
+        expected={"from": ABSENT, "customer": 0},
     )
     assert appended == AppendedEvents(1, (0, 0, 1))
     assert appended.next_position == 4

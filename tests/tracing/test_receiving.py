@@ -197,7 +197,7 @@ def test_the_handler_of_a_projection_continues_the_trace(spans, client, topic, t
             assert event.metadata == {}
 
     with client.event_store(topic) as store:
-        store.append(stream, NewEvent({}, "paid", tags=["x"]), expected=None)
+        store.append(stream, NewEvent({}, "paid", tags=["x"]))
         ProjectionRunner(projection, store, tmp_path / "db").catch_up()
     span = spans.one("process")
     assert messaging(span) == {"offset": 0, "group": "totals"}

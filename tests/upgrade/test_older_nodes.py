@@ -62,8 +62,8 @@ def test_a_node_of_release_0_5_ignores_seen_offsets_and_gets_no_loss_guard(tmp_p
         with pytest.raises(NodeTooOld, match="`loss_guard`"):
             client.alter_topic("t", config={"loss_guard": True})
         store = client.event_store("s")
-        for expected in None, 0:
-            store.append("a", NewEvent(1, "e"), expected=expected)
+        store.append("a", NewEvent(1, "e"))
+        store.append("a", NewEvent(1, "e"), expected=0)
         assert len(store.load("a")) == 2
 
 

@@ -2,6 +2,7 @@
 
 import uuid
 from collections.abc import AsyncGenerator, Iterable
+from types import EllipsisType
 from typing import Generic
 
 from quorumlog._base.runtime import checks
@@ -126,7 +127,7 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
         key: str,
         value: V,
         *,
-        if_revision: int | None = None,
+        if_revision: int | EllipsisType = ...,
         if_absent: bool = False,
         ttl_s: float | None = None,
         lease: HasId | int | None = None,
@@ -136,6 +137,7 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
 
         Args:
             if_revision: only if the key is at this revision. 0: only if it does not exist.
+                Omit it for no condition: None is refused.
             if_absent: only if the key does not exist.
             ttl_s: delete the key after this time.
             lease: delete the key when this lease of the table ends.
@@ -148,17 +150,17 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
             OutcomeUnknown: no answer within the time limit. The key may have been set.
         """
         transaction = self.transaction(fencing_token=fencing_token)
-        if if_revision is not None:
+        if if_revision is not ...:
             transaction.if_revision(key, if_revision)
         if checks.flag("if_absent", if_absent):
             transaction.if_absent(key)
         return (await transaction.put(key, value, ttl_s=ttl_s, lease=lease).commit()).revision
 
     async def delete(
-        self, key: str, *, if_revision: int | None = None, fencing_token: int | None = None
+        self, key: str, *, if_revision: int | EllipsisType = ..., fencing_token: int | None = None
     ) -> bool:
         """Delete ``key``, and return whether it existed. Arguments and errors are as in ``put``."""
-        if if_revision is not None:
+        if if_revision is not ...:
             transaction = self.transaction(fencing_token=fencing_token).delete(key)
             await transaction.if_revision(key, if_revision).commit()
             return bool(if_revision)

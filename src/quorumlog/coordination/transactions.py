@@ -87,6 +87,11 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
 
     def if_revision(self, key: str, revision: int) -> Self:
         """Require that the last change of ``key`` has this revision. 0: the key does not exist."""
+        if revision is None:
+            raise InvalidArgument(
+                "a revision cannot be None: write 0 for a key that must be absent, as in "
+                "`entry.revision if entry else 0`, or omit `if_revision` for no condition"
+            )
         return self._compare(key, revision=checks.number("a revision", revision, 0))
 
     def if_absent(self, key: str) -> Self:

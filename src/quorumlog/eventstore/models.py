@@ -25,9 +25,9 @@ else:
     D_co = TypeVar("D_co", covariant=True)
 D = TypeVar("D")
 
-Expected = int | KeyState | None
-"""The expected version of a stream: that of its newest event, ``ABSENT``, ``PRESENT``, or None for
-any. It is the type of ``expected`` in ``store.append``."""
+Expected = int | KeyState
+"""The expected version of a stream: that of its newest event, ``ABSENT`` or ``PRESENT``. It is the
+type of ``expected`` in ``store.append``."""
 
 STREAM_DELETED: Final = DELETION_TYPE.decode()
 """The type of the event that :meth:`EventStore.delete` appends. It has no data. Compare

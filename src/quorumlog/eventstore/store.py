@@ -27,7 +27,7 @@ from functools import cached_property
 from itertools import chain, islice, starmap
 from threading import Timer
 from time import time_ns
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
@@ -428,7 +428,7 @@ class EventStore:
         self,
         stream: str | None,
         *events: object,
-        expected: Expected = None,
+        expected: Expected | EllipsisType = ...,
         unless: "lazy.Query | lazy.LoadedQuery | None" = None,
         after: int | None = None,
         caused_by: Event | None = None,
@@ -447,7 +447,7 @@ class EventStore:
             stream: None for events that belong to no stream, and are found by their tags.
             events: instances of registered classes, or :class:`NewEvent`.
             expected: the version of the newest event in the stream, ``ABSENT`` if the stream must
-                not exist, or ``PRESENT`` if it must. None: there is no condition.
+                not exist, or ``PRESENT`` if it must. Omit it for no condition: None is refused.
             unless: append only if no event matches this query. With the result of ``load``: only if
                 its query still has the same events. Deleted events do not match.
             after: with a ``Query``, only the events after this position count.
@@ -466,11 +466,11 @@ class EventStore:
         """
         if stream is not None:
             stream_key(stream)  # checked first, because an event in its place may not be hashable
-        elif expected is not None:
+        elif expected is not ...:
             raise InvalidArgument("events without a stream have no expected version: use `unless`")
         return self.append_batch(
             [(stream, event) for event in events],
-            expected=None if stream is None else {stream: expected},
+            expected=None if stream is None or expected is ... else {stream: expected},
             unless=unless,
             after=after,
             caused_by=caused_by,
@@ -650,7 +650,7 @@ class EventStore:
         self._log.truncate_key(stream_key(stream), before_version)
         self._drop_copies(stream)
 
-    def delete(self, stream: str, *, expected: Expected = None) -> bool:
+    def delete(self, stream: str, *, expected: Expected | EllipsisType = ...) -> bool:
         """Delete a stream, and return whether it existed.
 
         Subscriptions get an event of type ``STREAM_DELETED``. If the stream is written again, its
@@ -660,14 +660,14 @@ class EventStore:
             WrongExpectedVersion: see :meth:`append`.
         """
         record, key = deletion_record(stream), stream_key(stream)
-        wanted = PRESENT if expected is None else checked_version(expected)
+        wanted = PRESENT if expected is ... else checked_version(expected)
         # A missing stream needs no record. A condition that is never met finds out if it is one.
         condition = MAX_VERSION if wanted is ABSENT else wanted
         try:
             self._log._append_events([record], {key: condition})
         except ConditionFailed as error:
             actual = error.failed[0].actual
-            if expected is not None and (wanted is not ABSENT or actual is not None):
+            if expected is not ... and (wanted is not ABSENT or actual is not None):
                 failed = FailedVersion(stream, shown_expectation(wanted), actual)
                 raise WrongExpectedVersion([failed]) from None
             # The stream does not exist. An interrupted deletion may have left its snapshots.

@@ -253,14 +253,10 @@ def overtaken_query(next_offset: int, start: int, end: int) -> OffsetOutOfRange:
 
 
 def conditions(expected: Mapping[str, Expected]) -> ExpectedVersions:
-    """The expected versions by key, without those that are None."""
+    """The expected versions by key."""
     if type(expected) is not dict and not isinstance(expected, Mapping):
         raise wrong_type("expected", "a dict from stream to version", expected)
-    return {
-        stream_key(stream): checked_version(version)
-        for stream, version in expected.items()
-        if version is not None
-    }
+    return {stream_key(stream): checked_version(version) for stream, version in expected.items()}
 
 
 def conflict_of(error: ConditionFailed) -> WrongExpectedVersion:

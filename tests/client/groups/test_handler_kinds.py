@@ -212,9 +212,11 @@ def test_a_job_fails_with_the_future_that_its_handler_returns(node, client, star
 async def test_synchronous_work_does_not_finish_a_record_with_a_task(client):
     """As in a notebook, whose event loop cannot run the task until ``work`` has returned."""
     pending = asyncio.get_running_loop().create_future()
-    with client.consumer("in", group="g", follow=False) as consumer:
-        with pytest.raises(InvalidArgument, match="AsyncClient"):
-            consumer.work(lambda record: pending)
+    with (
+        client.consumer("in", group="g", follow=False) as consumer,
+        pytest.raises(InvalidArgument, match="AsyncClient"),
+    ):
+        consumer.work(lambda record: pending)
     offsets = []
     with client.consumer("in", group="g", follow=False) as consumer:
         consumer.work(lambda record: offsets.append(record.offset))

@@ -162,7 +162,9 @@ def delete(
     existed = with_client(
         context,
         lambda client: client.table(table).delete(
-            key, if_revision=if_revision, fencing_token=fencing_token
+            key,
+            if_revision=... if if_revision is None else if_revision,
+            fencing_token=fencing_token,
         ),
     )
     if context.json:

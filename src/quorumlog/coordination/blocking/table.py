@@ -6,6 +6,7 @@ Each method runs that of the class for asyncio in the event loop of a background
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
+from types import EllipsisType
 from typing import Generic, Self
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
@@ -167,7 +168,7 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
         key: str,
         value: V,
         *,
-        if_revision: int | None = None,
+        if_revision: int | EllipsisType = ...,
         if_absent: bool = False,
         ttl_s: float | None = None,
         lease: HasId | int | None = None,
@@ -177,6 +178,7 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
 
         Args:
             if_revision: only if the key is at this revision. 0: only if it does not exist.
+                Omit it for no condition: None is refused.
             if_absent: only if the key does not exist.
             ttl_s: delete the key after this time.
             lease: delete the key when this lease of the table ends.
@@ -201,7 +203,7 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
         )
 
     def delete(
-        self, key: str, *, if_revision: int | None = None, fencing_token: int | None = None
+        self, key: str, *, if_revision: int | EllipsisType = ..., fencing_token: int | None = None
     ) -> bool:
         """Delete ``key``, and return whether it existed. Arguments and errors are as in ``put``."""
         return self._background.run_direct(

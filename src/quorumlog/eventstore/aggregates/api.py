@@ -13,6 +13,7 @@ commands of one store on one stream run one after the other, which only saves co
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import partial
+from types import EllipsisType
 from typing import Generic, TypeVarTuple
 from uuid import UUID
 
@@ -58,7 +59,7 @@ class Aggregates(Generic[S]):
         stream: str,
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
-        expected: Expected = None,
+        expected: Expected | EllipsisType = ...,
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -125,7 +126,7 @@ class AsyncAggregates(Generic[S]):
         stream: str,
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
-        expected: Expected = None,
+        expected: Expected | EllipsisType = ...,
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
+from types import EllipsisType
 from typing import Any, Final, Generic
 from uuid import UUID
 
@@ -103,17 +104,17 @@ class Command:
     id: str | UUID | None
     caused_by: Event | None
     metadata: Mapping[str, str] | None
-    expected: Expected = None
+    expected: Expected | EllipsisType
 
     def __post_init__(self) -> None:
         check_command(self.decide, self.id)
-        if self.expected is not None:
+        if self.expected is not ...:
             self.expected = checked_version(self.expected)
 
     def conflict_with(self, base: Snapshot | None) -> WrongExpectedVersion | None:
         """Return the error for a state on which this command must not decide."""
         expected = self.expected
-        if expected is None or expected == _version_of(base):
+        if expected is ... or expected == _version_of(base):
             return None
         if expected is PRESENT and base is not None:
             return None
@@ -201,7 +202,7 @@ class Engine(Generic[S]):
             except WrongExpectedVersion as conflict:
                 # Only this error proves that nothing was appended, or will be.
                 conflicts += 1
-                may_retry = command.expected in (None, PRESENT)
+                may_retry = command.expected in (..., PRESENT)
                 if conflicts >= self._retries.max_attempts or not may_retry:
                     raise
                 repeat = partial(self._call, command, decision.base)

@@ -8,6 +8,7 @@ the id of the table (``http/etags.py``).
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from operator import itemgetter
+from types import EllipsisType
 from typing import Final, NoReturn
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
@@ -216,11 +217,16 @@ async def put_entry(call: Call) -> object:
         revision = await table.put(
             key,
             call.body,
-            if_revision=call[_IF_REVISION],
+            if_revision=_revision_of(call),
             ttl_s=call[_TTL],
             fencing_token=call[FENCING_TOKEN],
         )
     return await _tagged(json_response(encode({"key": key, "revision": revision})), table, revision)
+
+
+def _revision_of(call: Call) -> int | EllipsisType:
+    revision = call[_IF_REVISION]
+    return ... if revision is None else revision
 
 
 async def _put_if(call: Call) -> tuple[AsyncTable[bytes], int]:
@@ -261,7 +267,7 @@ async def delete_entry(call: Call) -> object:
         )
     else:
         existed = await table.delete(
-            call[_KEY], if_revision=call[_IF_REVISION], fencing_token=call[FENCING_TOKEN]
+            call[_KEY], if_revision=_revision_of(call), fencing_token=call[FENCING_TOKEN]
         )
     return {"key": call[_KEY], "existed": existed}
 
