@@ -5,13 +5,13 @@ concurrency, one :class:`Call` passes many records to the handler in a row, for 
 """
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable, Hashable
 from math import inf
 from typing import Any, Final, Protocol
 
 from quorumlog._base.runtime import affinity, callables
 from quorumlog._shared.handlers.activity import Activity, current_activity
+from quorumlog._shared.handlers.coroutines import finished
 from quorumlog._shared.handlers.lots import Lot, Run, part_of
 from quorumlog._shared.handlers.options import HANDLER, RecordOptions
 from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
@@ -197,9 +197,7 @@ class Call:
                     with tracer.process(each, self._source.group):
                         result = await handler(each)
                 if result is not None:
-                    if inspect.iscoroutine(result):
-                        result = await callables.awaited(result)
-                    self._check(callables.refuse_generator, result)
+                    self._check(callables.refuse_generator, await finished(result))
                 # A handler that catches its cancellation returns without having finished.
                 if self.is_cut_off or affinity.forks() != forks:
                     break
