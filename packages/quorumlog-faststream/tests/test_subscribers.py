@@ -217,6 +217,27 @@ async def test_a_router_gets_the_manual_policy_of_its_broker(kind) -> None:
 
 
 @pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_handler_includes_the_task_that_it_returns(broker, kind) -> None:
+    began = asyncio.Event()
+
+    async def store() -> None:
+        began.set()
+        raise OSError("the database is down")
+
+    subscriber = broker.subscriber("t", retry_delay_s=60, **{kind: "g"})
+
+    @subscriber
+    async def handle(body: str):
+        return asyncio.create_task(store())
+
+    async with TestQuorumlogBroker(broker, wait_s=None):
+        await broker.publish("a", "t")
+        await began.wait()
+        await subscriber.stop()
+        assert await lag(broker, "g") == 1
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
 async def test_a_subscriber_without_a_handler_returns_its_messages(broker, kind) -> None:
     subscriber = broker.subscriber("t", **{kind: "g"})
     async with TestQuorumlogBroker(broker):
