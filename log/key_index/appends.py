@@ -77,6 +77,22 @@ class UploadsNeeded(Exception):
         self.offsets = offsets
 
 
+class DeletesStreams(InvalidArgument):
+    """An append has plain tombstones for ``streams``, which are those of an event store."""
+
+    streams: frozenset[bytes] = frozenset()
+
+    @staticmethod
+    def of(streams: Sequence[bytes]) -> "DeletesStreams":
+        first = streams[0].decode(errors="replace")
+        error = DeletesStreams(
+            f"the key {first!r} is a stream of an event store, and a tombstone would delete "
+            "all its events: write this record to another topic, or call `delete` of the store"
+        )
+        error.streams = frozenset(streams)
+        return error
+
+
 class KnownRecordId(Exception):
     """The record at ``offset`` has the id of a new one, which is the one at ``delta`` in its
     append. ``stamp`` is the ``removal_stamp`` of the index that has said so."""
@@ -189,7 +205,8 @@ class KeyedAppends:
             self._check(append, stamp)
         deleted = _plainly_deleted(append.records) if self.may_have_streams else []
         if deleted:
-            _check_no_streams(self.recent, deleted, append.newest, append.uploaded)
+            keys = [record.key for record in deleted]
+            _check_no_streams(self.recent, keys, append.newest, append.uploaded)
         return self.recent.next_versions(append.records, append.newest)
 
     def _check_record_ids(self, append: ParsedAppend, stamp: Hashable) -> None:
@@ -272,13 +289,17 @@ class KeyedAppends:
 
 def has_plain_tombstones(draft: Draft) -> bool:
     """Whether ``draft`` has a tombstone that is not a deletion by an event store."""
-    return draft.kind is Kind.RECORDS and bool(_plainly_deleted(ParsedAppend(draft, None).records))
+    return draft.kind is Kind.RECORDS and bool(plain_tombstones(draft))
 
 
-def _plainly_deleted(records: Sequence[KeyedRecord]) -> list[bytes]:
-    """The keys of the tombstones that are not deletions by an event store."""
+def plain_tombstones(draft: Draft) -> list[KeyedRecord]:
+    """The tombstones in a batch of records that are not deletions by an event store."""
+    return _plainly_deleted(ParsedAppend(draft, None).records)
+
+
+def _plainly_deleted(records: Sequence[KeyedRecord]) -> list[KeyedRecord]:
     return [
-        record.key
+        record
         for record in filter(_IS_TOMBSTONE, records)
         if not (record.record_id and _DELETION_LABEL in record.labels)
     ]
@@ -287,7 +308,7 @@ def _plainly_deleted(records: Sequence[KeyedRecord]) -> list[bytes]:
 def _check_no_streams(
     recent: RecentKeys, keys: Sequence[bytes], newest: Newest, uploaded: _Uploaded
 ) -> None:
-    """Raise InvalidArgument if one of ``keys`` is a stream. For a query of ``RecentKeys.ask``.
+    """Raise DeletesStreams if one of ``keys`` is a stream. For a query of ``RecentKeys.ask``.
 
     A tombstone hides all earlier records of its key, as a plain keyed log wants. But the store's
     own deletion also tells subscribers and removes snapshots, and a producer that was given the
@@ -306,13 +327,9 @@ def _check_no_streams(
         if entries and not may_block():
             raise WouldBlock  # each record may cost the decoding of a whole batch
         entries |= {entry.offset: entry for entry in (recent.oldest(key) or last, last)}
-    for record in _records_of(recent, [entries[offset] for offset in sorted(entries)], uploaded):
-        if is_of_a_store(record):
-            stream = (record.key or b"").decode(errors="replace")
-            raise InvalidArgument(
-                f"the key {stream!r} is a stream of an event store, and a tombstone would delete "
-                "all its events: write this record to another topic, or call `delete` of the store"
-            )
+    records = _records_of(recent, [entries[offset] for offset in sorted(entries)], uploaded)
+    if streams := [record.key or b"" for record in records if is_of_a_store(record)]:
+        raise DeletesStreams.of(streams)
 
 
 def _records_of(

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+import sqlalchemy
 
 import quorumlog
 from quorumlog import InvalidArgument
@@ -11,6 +12,8 @@ from quorumlog.eventstore.event_types import checked_types
 from quorumlog.eventstore.translation import new_records
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.recent import RecentKeys
+from quorumlog.outbox import Outbox, Relay
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.partition.key_lookups import KeyLookups
 from server.tiering.test_erasure import Store
@@ -55,6 +58,67 @@ def test_an_append_by_key_cannot_delete_a_stream(client):
         with pytest.raises(InvalidArgument, match=REFUSAL):
             client.append_keyed("s", records)
     assert store.load("a").version == 0
+
+
+def records_in(client, topic):
+    with client.consumer(topic, follow=False) as consumer:
+        return [(each.key, each.value is not None) for each in consumer]
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_transaction_with_a_tombstone_for_a_stream_does_not_commit(client, is_recreated):
+    store, table = client.event_store("s"), client.table("t")
+    store.append("a", *paid())
+    if is_recreated:
+        store.delete("a")
+        store.append("a", *paid())
+    with pytest.raises(InvalidArgument, match=REFUSAL):
+        table.transaction().put("k", b"v").append("s", None, key="a").commit()
+    assert (table.get("k"), len(store.load("a"))) == (None, 1)
+
+
+def test_a_transaction_deletes_a_key_that_is_no_stream(client):
+    store = client.event_store("s")
+    store.append("gone", *paid())
+    store.delete("gone")
+    send(client, "s", b"b", b"plain")
+    transaction = client.table("t").transaction()
+    assert (
+        transaction.append("s", None, key="b").append("s", None, key="gone").commit().is_delivered
+    )
+    assert records_in(client, "s")[-2:] == [(b"b", False), (b"gone", False)]
+
+
+def test_the_outbox_refuses_a_tombstone_for_a_stream_and_relays_the_other_rows(client, tmp_path):
+    client.event_store("s").append("a", *paid())
+    engine, outbox = sqlalchemy.create_engine(f"sqlite:///{tmp_path}/db"), Outbox()
+    with engine.begin() as connection:
+        outbox.create_tables(connection)
+        outbox.add(connection, "s", None, key="a")
+        outbox.add(connection, "s", b"later", key="b")
+    assert Relay(outbox, engine, client).drain() == 1
+    with engine.begin() as connection:
+        assert len(outbox.failed(connection)) == 1
+    engine.dispose()
+    assert records_in(client, "s") == [(b"a", True), (b"b", True)]
+
+
+@pytest.mark.parametrize("others", [[], [b"b"]])
+def test_a_committed_tombstone_for_a_stream_holds_up_nothing(client, monkeypatch, caplog, others):
+    async def was_no_stream(*arguments):
+        return False
+
+    store, table = client.event_store("s"), client.table("t")
+    for stream in "a", "z":
+        store.append(stream, *paid())
+    monkeypatch.setattr(NodeTables, "_is_stream", was_no_stream)
+    transaction = table.transaction().append("s", None, key="a")
+    for key in others:
+        transaction.append("s", b"v", key=key)
+    assert transaction.append("s", None, key="z").commit().is_delivered
+    assert table.transaction().append("s", b"v", key="later").commit().is_delivered
+    assert records_in(client, "s") == [(key, True) for key in (b"a", b"z", *others, b"later")]
+    assert "transaction_tombstones_dropped" in caplog.text
 
 
 @pytest.mark.parametrize("plain_is_first", [False, True])

@@ -16,7 +16,7 @@ Without a call, :meth:`TableServer.run` follows the log, and the leader expires 
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -61,6 +61,7 @@ from quorumlog.types import PAGE_BYTES
 _log = get_logger(__name__)
 
 Outcome = pb.Result | QuorumlogError
+CheckParts = Callable[[Sequence[pb.Part]], Awaitable[QuorumlogError | None]]
 
 _REFUSALS: Final = (
     InvalidArgument,
@@ -127,6 +128,8 @@ class TableServer:
         self._name = name
         self._log = log
         self._targets = targets
+        self.check_parts: CheckParts | None = None
+        """Returns the error with which a target would refuse the parts of a transaction."""
         self.replica = TableReplica(name, group, log, targets, clock, writers, self._wake_waiters)
         self._commands = commands.Commands(name, group)
         self.first_token = self._commands.first_token
@@ -351,6 +354,11 @@ class TableServer:
         limits.check_count(len(requested), "commands in one call")
         if len(requested) > _BULK_COMMANDS:
             await defer(Work.BULK_WRITE)
+        refusals: list[QuorumlogError | None] = [None] * len(requested)
+        if self.check_parts is not None:
+            for number, command in enumerate(requested):
+                if parts := command.transaction.parts:
+                    refusals[number] = await self.check_parts(parts)
         replica = self.replica
         await self._lead()
         if admission is not None:
@@ -358,7 +366,7 @@ class TableServer:
         start = replica.state.end
         courier = replica.courier  # each leadership has its own
         try:
-            outcomes = self._execute_all(requested, admission)
+            outcomes = self._execute_all(requested, refusals, admission)
         except QuorumlogError as error:
             if replica.state.end > start:
                 raise OutcomeUnknown(f"only some commands were appended: {error}") from error
@@ -402,24 +410,32 @@ class TableServer:
         self._refusals.add(request_id, refusal)
 
     def _execute_all(
-        self, requested: Sequence[pb.Command], admission: Admission | None
+        self,
+        requested: Sequence[pb.Command],
+        refusals: Sequence[QuorumlogError | None],
+        admission: Admission | None,
     ) -> Sequence[Outcome]:
         """Carry out the commands, and append their rows in as few batches as possible."""
         replica = self.replica
         changes = replica.new_changes()
         outcomes = []
-        for command in requested:
+        for command, refusal in zip(requested, refusals, strict=True):
             if changes.size_bytes >= _BATCH_BYTES:
                 replica.append(changes)
                 changes = replica.new_changes()
-            outcomes.append(self._execute(changes, command, admission))
+            outcomes.append(self._execute(changes, command, refusal, admission))
         replica.append(changes)
         return outcomes
 
     def _execute(
-        self, changes: Changes, command: pb.Command, admission: Admission | None
+        self,
+        changes: Changes,
+        command: pb.Command,
+        of_parts: QuorumlogError | None,
+        admission: Admission | None,
     ) -> Outcome:
-        """Add the rows of one command to ``changes``, and return its result or its refusal."""
+        """Add the rows of one command to ``changes``, and return its result or its refusal.
+        ``of_parts`` is the result of ``check_parts``."""
         try:
             limits.check_command(command)
             # A known request id is a repetition, for which `execute` returns the first result.
@@ -431,6 +447,8 @@ class TableServer:
                 for part in command.transaction.parts[:]:
                     self._resolve(part)
                 self._guard(command)
+                if of_parts is not None:
+                    return of_parts
             return self._commands.execute(changes, command)
         except MayBeForgotten:
             return forgotten_outcome()

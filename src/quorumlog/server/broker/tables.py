@@ -9,7 +9,8 @@ group of a partition.
 A transaction can write to other topics and tables. Each such write is a *part*, and its partition
 is the *target*. A part takes these steps:
 
-1. ``resolve`` checks the target, and fixes its topic id, before the transaction commits.
+1. ``_check_parts`` and ``resolve`` check the target before the transaction commits, and the second
+   fixes its topic id.
 2. After the commit, the table's leader calls ``deliver`` until that succeeds.
 3. The leader of the target calls ``receive``. It stores the revision of the last part together with
    the records, so a repeated delivery appends nothing twice.
@@ -23,7 +24,7 @@ appended. Each replica that sees the seal then asks the metadata to delete the t
 
 import asyncio
 import zlib
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -31,9 +32,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from quorumlog._base.ports import Clock, ClockReading
 from quorumlog._base.quoting import command_line
 from quorumlog._base.runtime.budgets import Account
-from quorumlog._base.runtime.tasks import TaskGroup, shielded
+from quorumlog._base.runtime.logger import get_logger
+from quorumlog._base.runtime.tasks import TaskGroup, for_each, shielded
 from quorumlog.errors import (
     InvalidArgument,
+    InvariantViolation,
     NotFound,
     NotLeader,
     OffsetOutOfRange,
@@ -41,6 +44,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Draft
+from quorumlog.log.key_index.appends import DeletesStreams, plain_tombstones
+from quorumlog.log.key_index.reading import is_of_a_store
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.advice import LOST_COMMITS, LOST_FENCE, LOST_LOCKS, LOST_OUTPUTS
 from quorumlog.protocol.group_keys import Source
@@ -53,7 +58,7 @@ from quorumlog.protocol.names import (
     check_clients_may_write,
     is_internal_table,
 )
-from quorumlog.protocol.topic_config import DELETE
+from quorumlog.protocol.topic_config import COMPACT, DELETE
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.readiness import TABLE, Backlog
@@ -87,6 +92,10 @@ if TYPE_CHECKING:
     from quorumlog.server.groups.stores.shared import SharedGroups
     from quorumlog.server.partition.table_log import PartitionTableLog
 
+_log = get_logger(__name__)
+
+_STREAMS_S: Final = 2.0
+"""A partition that does not answer within this time must not keep a transaction from committing."""
 _OPEN_RETRY_S: Final = 0.2
 _CHECK_S: Final = 1.0
 """How soon a table is loaded again after its replica was reopened, if no call needs it."""
@@ -351,6 +360,7 @@ class NodeTables:
         writers = Writers(_writer_of(self._node_id), self._reading_of)
         guard = partial(self._check_loss_guards, name)
         server = TableServer(name, partition.group, log, self, self._clock, writers, guard)
+        server.check_parts = self._check_parts
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
             from quorumlog.server.groups.assignor import Assignor
@@ -554,6 +564,43 @@ class NodeTables:
         self._check_kind(part)
         part.topic_id = metadata.topic_id(part.topic)
 
+    async def _check_parts(self, parts: Sequence[pb.Part]) -> DeletesStreams | None:
+        """The refusal of a tombstone for the stream of an event store, if its leader tells."""
+        streams: list[bytes] = []
+
+        async def check(topic: str, key: bytes) -> None:
+            if not streams and await self._is_stream(topic, key):
+                streams.append(key)
+
+        try:
+            for part in filter(self._may_delete_streams, parts):
+                keys = dict.fromkeys(each.key for each in plain_tombstones(_draft_of([part])))
+                async with asyncio.timeout(_STREAMS_S):
+                    await for_each(keys, partial(check, part.topic))
+        except InvariantViolation:
+            raise
+        except (QuorumlogError, TimeoutError):
+            pass  # `receive` protects the streams
+        return DeletesStreams.of(streams) if streams else None
+
+    def _may_delete_streams(self, part: pb.Part) -> bool:
+        """An event store is in partition 0 of a topic with a key index."""
+        if part.partition or not self._known_metadata.has_topic(part.topic):
+            return False
+        config = self._known_metadata.topic(part.topic).config
+        may_be_store = config.key_index and config.cleanup != COMPACT
+        return may_be_store and not all(record.HasField("value") for record in part.records)
+
+    async def _is_stream(self, topic: str, key: bytes) -> bool:
+        """Whether the oldest record of ``key`` that has a value is an event."""
+        if self._first_of_key is None:
+            raise Unavailable("the server has not started yet")
+        topic_id = self._metadata().topic_id(topic)
+        first = await self._first_of_key(topic, 0, key, 0, topic_id)
+        if first is not None and first.value is None:
+            first = await self._first_of_key(topic, 0, key, first.offset + 1, topic_id)
+        return first is not None and first.value is not None and is_of_a_store(first)
+
     def _check_kind(self, part: pb.Part) -> None:
         if self._metadata().topic(part.topic).config.table != bool(part.changes):
             if part.changes:
@@ -591,31 +638,56 @@ class NodeTables:
             server = await self.served(first.topic, TopicId(first.topic_id))
             await server.deliver(request)
             return
-        outcome = await after_lookups(partial(self._append_parts, request))
+        # A key can have become a stream since the commit. The transaction can no longer be refused,
+        # and its tombstone must neither delete the events nor hold up the later records.
+        streams: set[bytes] = set()
+        while True:
+            try:
+                outcome = await after_lookups(partial(self._append_parts, request, streams))
+                break
+            except DeletesStreams as error:
+                streams |= error.streams
         if outcome is not None:
+            if streams:
+                _log.error("transaction_tombstones_dropped", topic=first.topic, keys=len(streams))
             await shielded(outcome)
 
-    def _append_parts(self, request: pb.DeliverRequest) -> "asyncio.Future[Any] | None":
-        """Append the records that their topic does not have yet. None: all are committed."""
-        from quorumlog._shared.tables._pb import stored_pb2 as stored  # only with tables
-
+    def _append_parts(
+        self, request: pb.DeliverRequest, streams: Set[bytes]
+    ) -> "asyncio.Future[Any] | None":
+        """Append the records that their topic does not have yet, except for the plain tombstones of
+        ``streams``. None: all are committed."""
         first = request.parts[0]
         led = self._lead(first.topic, first.partition, TopicId(first.topic_id))
         name = delivery_checkpoint(request.source)
         last = request.revisions[-1]
         # The latest state includes appends that are not committed yet.
         delivered = led.machine.latest_client_state.checkpoints.get(name, 0)
-        body = stored.Records()
-        for revision, part in zip(request.revisions, request.parts, strict=True):
-            if revision > delivered:
-                body.records.MergeFrom(part.records)
-        if body.records:
-            body.DiscardUnknownFields()
-            draft = Draft.of(body.SerializeToString(deterministic=True), len(body.records))
+        numbered = zip(request.revisions, request.parts, strict=True)
+        if new := [part for revision, part in numbered if revision > delivered and part.records]:
+            draft = _draft_of(new)
+            if streams:
+                dropped = {each.delta for each in plain_tombstones(draft) if each.key in streams}
+                if len(dropped) == draft.record_count:
+                    return led.move_checkpoint(name, last)
+                draft = _draft_of(new, dropped)
             return self._append_moving(led, draft, CheckpointMove(name, delivered, last))
         if led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
         return None
+
+
+def _draft_of(parts: Iterable[pb.Part], omitted: Iterable[int] = ()) -> Draft:
+    """One batch of the records of ``parts``, without those at the positions ``omitted``."""
+    from quorumlog._shared.tables._pb import stored_pb2 as stored  # only with tables
+
+    body = stored.Records()
+    for part in parts:
+        body.records.MergeFrom(part.records)
+    for position in sorted(omitted, reverse=True):
+        del body.records[position]
+    body.DiscardUnknownFields()
+    return Draft.of(body.SerializeToString(deterministic=True), len(body.records))
 
 
 def _no_table(name: str, advice: str) -> InvalidArgument:

@@ -82,6 +82,13 @@ class LedPartition:
         self.machine.command_appended(command)
         return outcome
 
+    def move_checkpoint(self, name: str, offset: int) -> "asyncio.Future[Any]":
+        """Like :meth:`append_moving`, without records."""
+        command = SetCheckpoint(name, Offset(offset), rewind=False)
+        outcome = self.append(client_state_draft(command))
+        self.machine.command_appended(command)
+        return outcome
+
     def append_in_transaction(
         self, draft: Draft, confirmation: Confirmation | None
     ) -> "asyncio.Future[Any]":

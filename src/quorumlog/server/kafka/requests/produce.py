@@ -27,6 +27,7 @@ from quorumlog.errors import (
     QuorumlogError,
     RecordTooLarge,
 )
+from quorumlog.log.key_index.appends import DeletesStreams
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 from quorumlog.server.access import denials
 from quorumlog.server.access.call_rules import STORED
@@ -223,6 +224,7 @@ _CODES: Final[dict[type, Code]] = {
     incoming.InvalidTimestamp: Code.INVALID_TIMESTAMP,
     incoming.InvalidRecord: Code.INVALID_RECORD,
     InvalidArgument: Code.INVALID_RECORD,
+    DeletesStreams: Code.INVALID_RECORD,
 }
 
 # librdkafka compresses only if version 0 is listed.
