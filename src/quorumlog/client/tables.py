@@ -23,7 +23,7 @@ from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routing.call_windows import Slot
 from quorumlog.client.routing.leader_calls import RENEWALS, LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes
+from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
 from quorumlog.errors import (
@@ -298,6 +298,12 @@ class ClusterTable:
         layout = calls.routes.recent_layout(name, LAYOUT_AGE_S) if is_cached else None
         layout = layout or await calls.leader_calls.identify(name, self.timeout_s)
         return layout.id, layout.partitions
+
+    async def partitioner(self, name: str, layout: tuple[int, int]) -> Callable[[bytes, int], int]:
+        from quorumlog.client.producing.partitioner import followed_partitioner  # only for keys
+
+        calls, known = self._calls, TopicLayout(TopicId(layout[0]), layout[1])
+        return await followed_partitioner(calls.routes, calls.leader_calls, name, known)
 
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
         return self._calls.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)

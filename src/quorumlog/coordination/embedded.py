@@ -38,7 +38,13 @@ from quorumlog.coordination.ports import AcquiredLock, TablePort
 from quorumlog.embedded.directory import is_backup, lock_directory, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import open as open_log
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailable
+from quorumlog.errors import (
+    Closed,
+    InvalidArgument,
+    InvariantViolation,
+    QuorumlogError,
+    Unavailable,
+)
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -352,6 +358,9 @@ class _Port:
             f"embedded tables have no topic {name!r}: run a `quorumlog.Node` in this process to "
             "append records in transactions"
         )
+
+    async def partitioner(self, name: str, layout: tuple[int, int]) -> Callable[[bytes, int], int]:
+        raise InvariantViolation("embedded tables have no topics")
 
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
         return self._store.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)

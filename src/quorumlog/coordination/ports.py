@@ -7,7 +7,7 @@ remembers that an earlier attempt of a write may have taken effect.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -104,6 +104,11 @@ class TablePort(Protocol):
 
         Raises NodeTooOld if the part ``has_times`` of events, which a node could drop.
         """
+        ...
+
+    async def partitioner(self, name: str, layout: tuple[int, int]) -> Callable[[bytes, int], int]:
+        """What returns the partition of a key, given the number of partitions. ``layout`` is the
+        result of :meth:`topic`."""
         ...
 
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":

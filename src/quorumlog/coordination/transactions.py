@@ -7,7 +7,7 @@ delivers them afterwards. The command has a request id, so repeating it has no s
 """
 
 import uuid
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
@@ -291,12 +291,15 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
             topic_id, partitions = await self._port.topic(
                 topic, is_cached=is_cached, has_times=self._has_times
             )
+            choose: Callable[[bytes, int], int] = partition_of_key
+            if partitions > 1 and any(at is None and key is not None for at, key, _ in records):
+                choose = await self._port.partitioner(topic, (topic_id, partitions))
             bodies: dict[int, list[bytes]] = {}
             # By the request id, so that a repetition chooses the same partition.
             without_key = partition_of_key(self._command.request_id, partitions)
             for partition, key, encoded in records:
                 if partition is None:
-                    partition = without_key if key is None else partition_of_key(key, partitions)
+                    partition = without_key if key is None else choose(key, partitions)
                 bodies.setdefault(partition, []).append(encoded)
             for partition, body in bodies.items():
                 part = pb.Part(topic=topic, partition=partition, topic_id=topic_id)

@@ -15,7 +15,7 @@ that table, whose leader delivers them to their partitions after the commit.
 """
 
 import asyncio
-from collections.abc import Collection, Set
+from collections.abc import Callable, Collection, Set
 from typing import Final
 
 from quorumlog._base.runtime.logger import get_logger
@@ -32,7 +32,6 @@ from quorumlog.errors import (
 )
 from quorumlog.outbox.by_id import chunks
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL, EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 
@@ -49,6 +48,8 @@ _CONCURRENT_CHECKS: Final = 50
 _DELIVERY_PAUSE_S: Final = 0.1
 
 Partition = tuple[str, int]
+Layout = tuple[int, Callable[[bytes, int], int]]
+"""The number of partitions of a topic, and its partitioner."""
 
 
 class Waiting:
@@ -136,7 +137,7 @@ class Waiting:
         """
         transaction = self._table.transaction()._untraced().if_present("-").if_absent("-")
         if topic is not None:
-            transaction.append(topic, b"", key=b"-", timestamp=0 if has_time else None)
+            transaction.append(topic, b"", key=b"-", partition=0, timestamp=0 if has_time else None)
         try:
             await transaction.commit()
         except QuorumlogError as error:
@@ -167,20 +168,22 @@ class Waiting:
         if self._watcher is None or self._watcher.done():
             self._watcher = self._tasks.start(self._watch_delivery(), f"parts of {self._name}")
 
-    async def partition_counts(self, topics: Set[str]) -> dict[str, int]:
-        """Return the numbers of partitions of those ``topics`` that have a delayed one. A topic
-        that cannot be described begins to wait."""
-        counts = {}
+    async def layouts(self, topics: Set[str]) -> dict[str, Layout]:
+        """Return the layouts of those ``topics`` that have a delayed partition. A topic that cannot
+        be described begins to wait."""
+        port, layouts = self._table._port, {}
         for topic in topics & {topic for topic, _ in self.partitions}:
             try:
-                _, counts[topic] = await self._table._port.topic(topic, is_cached=True)
+                topic_id, count = await port.topic(topic, is_cached=True)
+                layouts[topic] = count, await port.partitioner(topic, (topic_id, count))
             except (NotFound, PermissionDenied) as error:
                 if not self.add_topic(topic, error):
                     raise
-        return counts
+        return layouts
 
-    def partition_of(self, topic: str, key: bytes | None, count: int) -> int:
+    def partition_of(self, topic: str, key: bytes | None, layout: Layout) -> int:
         """Return the partition for a record. Without a key, it is one that works, if one does."""
+        count, partition_of_key = layout
         if key is not None:
             return partition_of_key(arguments.raw("the key of a record", key), count)
         return next(

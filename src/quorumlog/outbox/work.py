@@ -163,7 +163,7 @@ class RelayRun:
     async def _relay(self, batch: Sequence[Row]) -> None:
         """Step 3: append the rows, or mark them as failed."""
         topics = {row.topic for row in batch if row.topic not in self._waiting.topics}
-        counts = await self._waiting.partition_counts(topics)
+        layouts = await self._waiting.layouts(topics)
         batch = [row for row in batch if row.topic not in self._waiting.topics]
         transaction = self.table.transaction()._untraced()
         outgoing = hooks.tracer.outgoing()
@@ -180,8 +180,8 @@ class RelayRun:
             # The transaction chooses it, unless some partition of the topic has to be avoided.
             partition = None
             try:
-                if topic in counts:
-                    partition = self._waiting.partition_of(topic, key, counts[topic])
+                if topic in layouts:
+                    partition = self._waiting.partition_of(topic, key, layouts[topic])
                     if (topic, partition) in self._waiting.partitions:
                         delayed[row.row_id] = delay_of((topic, partition))
                         continue

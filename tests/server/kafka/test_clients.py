@@ -9,8 +9,10 @@ import aiokafka
 import confluent_kafka
 import kafka
 import pytest
+import sqlalchemy
 
 from quorumlog import Client, Reject, Rule, partition_of_key
+from quorumlog.outbox import Outbox, Relay
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 
@@ -234,6 +236,72 @@ def test_a_native_producer_follows_the_keys_of_a_kafka_producer(cluster, partiti
         client.producer(partitioner).send_many((key, None) for key in keys)
         assert not sent_by_librdkafka(cluster, partitioner, records, settings)
     assert [len(each) for each in partitions_by_key(cluster, partitioner).values()] == [1] * 100
+
+
+def delete_in_table_transaction(client, topic, keys, _):
+    transaction = client.table("deleting").transaction()
+    for key in keys:
+        transaction.append(topic, None, key=key)
+    assert transaction.commit().is_delivered
+
+
+def delete_in_group_transaction(client, topic, keys, _):
+    def handle(record):
+        with consumer.transaction() as transaction:
+            for key in keys:
+                transaction.append(topic, None, key=key)
+
+    client.create_topic(f"{topic}-input", 1)
+    client.producer(f"{topic}-input").send_many([b"v"])
+    with client.consumer(f"{topic}-input", group=topic, follow=False) as consumer:
+        consumer.work(handle)
+
+
+def delete_once(client, topic, keys, _):
+    client.append_once(topic, {key.decode(): (key, None) for key in keys}, window_s=60)
+
+
+def delete_in_outbox(client, topic, keys, directory):
+    engine, outbox = sqlalchemy.create_engine(f"sqlite:///{directory}/db"), Outbox()
+    with engine.begin() as connection:
+        outbox.create_tables(connection)
+        for key in keys:
+            outbox.add(connection, topic, None, key=key)
+    assert Relay(outbox, engine, client).drain() == len(keys)
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    "delete",
+    [delete_in_table_transaction, delete_in_group_transaction, delete_once, delete_in_outbox],
+)
+def test_transactions_follow_the_keys_of_a_kafka_producer(cluster, tmp_path, delete):
+    """The second client finds native batches among too few keys to rule out chance."""
+    topic, keys = delete.__name__, [b"sku%d" % number for number in range(6)]
+    with cluster.client() as client:
+        client.create_topic(topic, 4, cleanup="compact")
+        assert not sent_by_librdkafka(cluster, topic, [(key, b"v") for key in keys])
+        client.producer(topic).send_many((key, b"w") for key in keys)
+    with cluster.client() as client:
+        delete(client, topic, keys, tmp_path)
+    assert len(stored(cluster, topic)) == 3 * len(keys)
+    assert partitions_by_key(cluster, topic) == {key: {zlib.crc32(key) % 4} for key in keys}
+
+
+@pytest.mark.parametrize("fits_both", [False, True])
+def test_one_native_record_decides_the_partitioner(cluster, fits_both):
+    topic, keys = f"one-{fits_both}", [b"sku%d" % number for number in range(40)]
+    agreed = {key for key in keys if partition_of_key(key, 4) == zlib.crc32(key) % 4}
+    first = next(key for key in keys if (key in agreed) == fits_both)
+    with cluster.client() as client:
+        client.create_topic(topic, 4, cleanup="compact")
+        client.producer(topic).send_many([(first, b"v")])
+    for key in keys[:12]:
+        if key != first:
+            errors = sent_by_librdkafka(cluster, topic, [(key, b"v")])
+            assert bool(errors) == (key not in agreed)
+    for key, partitions in partitions_by_key(cluster, topic).items():
+        assert partitions == {partition_of_key(key, 4)}
 
 
 @pytest.mark.parametrize("writer", ["native", "kafka", "translated"])

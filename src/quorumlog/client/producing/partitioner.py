@@ -7,7 +7,8 @@ large and partitions even.
 
 Kafka's clients have other hashes. In a compacted topic, a record replaces only those of its own
 partition, so all writers need the same one. The topic's oldest keys show which it is
-(``sample_keys``). Producers follow it, and the Kafka port refuses a client that does not.
+(``sample_keys``). Producers and transactions follow it (``followed_partitioner``), and the Kafka
+port refuses a client that does not.
 """
 
 import asyncio
@@ -16,8 +17,10 @@ import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import chain, islice
+from math import inf
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.runtime.calling_thread import client_time_s, enter_loop
 from quorumlog._base.runtime.tasks import gather
 from quorumlog._base.scalars import as_bytes
 from quorumlog.errors import QuorumlogError
@@ -27,6 +30,8 @@ from quorumlog.protocol.partitioning import partition_of_key as partition_of_key
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.fetch_calls import FetchCalls
+    from quorumlog.client.routing.leader_calls import LeaderCalls
+    from quorumlog.client.routing.routes import Routes, TopicLayout
 
 NATIVE: Final = "crc32c"
 
@@ -36,6 +41,8 @@ _SAMPLE_BYTES: Final = 16 * 1024
 _SAMPLE_RECORDS: Final = 128
 _CONCURRENT_READS: Final = 8
 _CERTAIN_ODDS: Final = 2**24
+_UNREAD_S: Final = 60.0
+"""A client samples a topic again after this time, if it could not read its keys."""
 
 
 def murmur2_partition(key: bytes | str, partition_count: int) -> int:
@@ -64,13 +71,23 @@ class KeySample:
             explicit or added partitions.
         has_native_batch, has_kafka_batch: the formats that were seen. A batch that compaction has
             rewritten counts as neither.
+        is_kafka_first: the oldest of these batches has Kafka's format.
+        unread: the number of partitions that were not read.
     """
 
     def __init__(self, partition_count: int) -> None:
         self._partition_count = partition_count
         self.keys: set[bytes] = set()
         self.fitting = list(PARTITIONERS)
-        self.has_native_batch = self.has_kafka_batch = False
+        self.has_native_batch = self.has_kafka_batch = self.is_kafka_first = False
+        self.unread = partition_count
+        self._first_ms: float = inf
+
+    def add_batch(self, timestamp_ms: int, *, is_of_kafka: bool) -> None:
+        self.has_kafka_batch |= is_of_kafka
+        self.has_native_batch |= not is_of_kafka
+        if timestamp_ms < self._first_ms:
+            self._first_ms, self.is_kafka_first = timestamp_ms, is_of_kafka
 
     def add(self, key: bytes, partition: int) -> None:
         self.keys.add(key)
@@ -90,8 +107,8 @@ class KeySample:
 
     def partitioner(self) -> str:
         """Return the one with which a producer finds the topic's keys."""
-        is_of_kafka = self.has_kafka_batch and not self.has_native_batch
-        if self.keys and (is_of_kafka or (self.is_certain and NATIVE not in self.fitting)):
+        is_other = NATIVE not in self.fitting and (self.is_certain or self.has_kafka_batch)
+        if self.keys and (self.is_kafka_first or is_other):
             return next((it for it in self.fitting if it != NATIVE), NATIVE)
         return NATIVE
 
@@ -105,11 +122,12 @@ async def sample_keys(calls: "FetchCalls", topic: str, partition_count: int) -> 
             batches = await calls.fetch(topic, partition, "earliest", _SAMPLE_BYTES, 0.0, None)
             for header in (each.batch.header for each in batches):
                 is_of_kafka = bool(header.codec & CODEC_KAFKA)
-                sample.has_kafka_batch |= is_of_kafka
-                sample.has_native_batch |= not (is_of_kafka or header.flags & SPARSE)
+                if is_of_kafka or not header.flags & SPARSE:
+                    sample.add_batch(header.timestamp_ms, is_of_kafka=is_of_kafka)
             for record in islice(chain.from_iterable(batches), _SAMPLE_RECORDS):
                 if record.key:  # librdkafka sends an empty key to any partition
                     sample.add(record.key, partition)
+            sample.unread -= 1
 
     with suppress(TimeoutError):
         async with asyncio.timeout(_SAMPLE_S):
@@ -119,6 +137,27 @@ async def sample_keys(calls: "FetchCalls", topic: str, partition_count: int) -> 
                 if sample.is_certain or not sample.fitting:
                     break
     return sample
+
+
+async def followed_partitioner(
+    routes: "Routes", leader_calls: "LeaderCalls", topic: str, layout: "TopicLayout"
+) -> Callable[[bytes | str, int], int]:
+    """Return the partitioner for the writes of a client whose program has chosen none."""
+    if layout.partitions == 1 or not routes.may_follow_keys(topic):
+        return partition_of_key
+    sampled, name, until_s = routes.partitioners.get(topic, (None, NATIVE, 0.0))
+    if sampled != layout or client_time_s() >= until_s:
+        from quorumlog.client.consuming.fetch_calls import FetchCalls
+
+        await enter_loop()
+        calls = FetchCalls(leader_calls, _SAMPLE_S, None)
+        sample = await sample_keys(calls, topic, layout.partitions)
+        name = sample.partitioner()
+        # An empty topic can still get any first writer.
+        if sample.keys or sample.unread:
+            until_s = inf if sample.keys else client_time_s() + _UNREAD_S
+            routes.partitioners[topic] = layout, name, until_s
+    return PARTITIONERS[name]
 
 
 class StickyPartitioner:

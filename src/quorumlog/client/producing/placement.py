@@ -18,7 +18,7 @@ from quorumlog.client.producing.partitioner import (
     NATIVE,
     PARTITIONERS,
     StickyPartitioner,
-    sample_keys,
+    followed_partitioner,
 )
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
@@ -77,8 +77,7 @@ class Placement:
             if layout is None:
                 timeout_s = self._options.delivery_timeout_s
                 layout = await self._leader_calls.identify(self._topic, timeout_s)
-            if layout.partitions > 1 and self._routes.may_follow_keys(self._topic):
-                await self._follow_keys(layout.partitions)
+            await self._follow_keys(layout)
             self._confirm(layout)
         elif self.is_stale and partition is None:
             if has_key:
@@ -153,15 +152,13 @@ class Placement:
         if self._timer is not None:
             self._timer.cancel()
 
-    async def _follow_keys(self, partition_count: int) -> None:
+    async def _follow_keys(self, layout: TopicLayout) -> None:
         """Use the partitioner of the topic's keys, unless the program has chosen one."""
-        from quorumlog.client.consuming.fetch_calls import FetchCalls
-
         async with self._sampling:
             if not self._has_partitioner:
-                calls = FetchCalls(self._leader_calls, self._options.delivery_timeout_s, None)
-                sample = await sample_keys(calls, self._topic, partition_count)
-                self.partition_of_key = PARTITIONERS[sample.partitioner()]
+                self.partition_of_key = await followed_partitioner(
+                    self._routes, self._leader_calls, self._topic, layout
+                )
                 self._has_partitioner = True
 
     async def _refresh(self) -> None:

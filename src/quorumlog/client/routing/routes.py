@@ -95,7 +95,8 @@ class _Topic:
     id: TopicId
     partitions: list[_Partition]
     learned_s: float
-    may_follow_keys: bool
+    is_compacted: bool
+    has_key_index: bool
 
 
 class Routes:
@@ -108,6 +109,8 @@ class Routes:
         self._newest: dict[str, TopicId] = {}
         """The newest topic id that any node has reported, by name."""
         self._last_used: dict[str, TopicId] = {}
+        self.partitioners: dict[str, tuple[TopicLayout, str, float]] = {}
+        """By compacted topic: its layout, its partitioner, and until when that holds."""
         self._unreached: dict[str, float] = {}
         """The time until which other replicas are preferred, by address."""
         self._refreshing: dict[str, asyncio.Task[_Topic | QuorumlogError]] = {}
@@ -130,7 +133,11 @@ class Routes:
 
     def may_follow_keys(self, topic: str) -> bool:
         """Whether the cached topic is compacted, and has no key index, which needs CRC-32C."""
-        return topic in self._topics and self._topics[topic].may_follow_keys
+        return self.is_compacted(topic) and not self._topics[topic].has_key_index
+
+    def is_compacted(self, topic: str) -> bool:
+        """Whether the topic is cached, and was compacted when a node last reported it."""
+        return topic in self._topics and self._topics[topic].is_compacted
 
     def recent_layout(self, topic: str, max_age_s: float) -> TopicLayout | None:
         """Return the cached layout if it is at most ``max_age_s`` old, otherwise None."""
@@ -370,8 +377,10 @@ class Routes:
                 if item.term < old.term and old.leader in new.replicas:
                     new.leader, new.term = old.leader, old.term
             partitions += known.partitions[len(partitions) :]
-        may_follow_keys = message.config.cleanup == COMPACT and not message.config.key_index
-        self._topics[message.name] = _Topic(topic_id, partitions, client_time_s(), may_follow_keys)
+        config = message.config
+        self._topics[message.name] = _Topic(
+            topic_id, partitions, client_time_s(), config.cleanup == COMPACT, config.key_index
+        )
         self._newest[message.name] = topic_id
         return True
 

@@ -97,6 +97,10 @@ def _looks_native(stored: KeySample, sent: KeySample, draft: Draft) -> bool:
     may_be_own = not set(stored.fitting).isdisjoint(sent.fitting)
     if (stored.has_kafka_batch or may_be_own) and not has_native_batch:
         return False
+    if stored.is_kafka_first and may_be_own:
+        return False
+    if has_native_batch and stored.keys and not stored.is_kafka_first:
+        return True
     if stored.is_certain:
         return True
     # A few keys can fit by chance, so that takes two further signs.
