@@ -151,7 +151,10 @@ async def test_a_tombstone_waits_for_a_consumer_group(cluster, client):
 @pytest.mark.long
 @on_nodes(1, CLEANS_OFTEN)
 async def test_a_tombstone_waits_for_its_job_although_later_ones_are_finished(cluster, client):
-    await client.create_topic("orders", config=COMPACTED)
+    await client.create_topic("orders")
+    async with client.queue("orders", "g") as queue:
+        await queue.open()
+    await client.alter_topic("orders", config=COMPACTED, force=True)
     await delete_tea(client)
     async with client.queue("orders", "g") as queue:
         tombstone, later = await take(queue, 2)

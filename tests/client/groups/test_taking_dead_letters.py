@@ -114,6 +114,20 @@ async def test_a_new_queue_refuses_a_compacted_dead_letter_topic(cluster, client
     assert await client.list_groups() == {}
 
 
+@on_nodes(1)
+async def test_a_compacted_topic_gets_no_new_queue_and_keeps_its_old_one(cluster, client):
+    await fill(client, "in", 1, 1)
+    async with client.queue("in", "old") as queue:
+        await queue.open()
+    await client.alter_topic("in", cleanup="compact", force=True)
+    with pytest.raises(InvalidArgument, match="would delete an unfinished job"):
+        async with client.queue("in", "new") as queue:
+            await queue.open()
+    assert list(await client.list_groups()) == ["old"]
+    async with client.queue("in", "old") as queue:
+        assert await drain(queue) == [(0, 1)]
+
+
 async def leave_unfinished(client, *offsets):
     """Of five dead letters, four are redriven, and all of these but ``offsets`` are finished."""
     await fill(client, "in", 1, 5)

@@ -154,6 +154,13 @@ class Queue(KeepsFormerNames, Generic[V]):
         await self._check_not_shared()
         await prepare_codec(self._options.codec)
         self._layouts = {topic: await services.layout(topic)}
+        is_compacted = services.tables.routes.is_compacted(topic)
+        if is_compacted and not await _works_on(services, topic, self.group):
+            raise InvalidArgument(
+                f"topic {topic!r} is compacted, so a later record of the same key would delete an "
+                "unfinished job: use another topic, or `client.group_consumer` if only the last "
+                "record of each key matters"
+            )
         dead_letters = dead_letter_topic(topic, self.group)
         if len(dead_letters) > MAX_NAME_CHARACTERS:
             raise InvalidArgument(

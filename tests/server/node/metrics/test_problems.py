@@ -276,8 +276,10 @@ async def test_a_waiting_job_that_compaction_removes_is_no_loss(tmp_path, monkey
         node_in(tmp_path, retention_interval_ms=100) as node,
         AsyncClient(node.address) as client,
     ):
-        await client.create_topic("s", cleanup="compact", config=config)
+        await client.create_topic("s")
         async with client.producer("s") as producer, client.queue("s", "q") as queue:
+            await queue.open()
+            await client.alter_topic("s", cleanup="compact", config=config, force=True)
             await producer.send(b"old", key="k")
             superseded = await queue.get(30)
             await producer.send(b"new", key="k")
