@@ -39,7 +39,7 @@ CLOSES = {
 
 def leave_block(producer):
     leave = producer.__aexit__ if isinstance(producer, Producer) else producer.__exit__
-    return leave(SystemExit, SystemExit(), None)
+    return leave(SystemExit, SystemExit(1), None)
 
 
 def check(stored, expected, in_doubt=None):
