@@ -247,7 +247,7 @@ async def test_a_loop_that_goes_on_after_a_failure_writes_each_output_once(
 async def test_a_transaction_passes_no_record_without_a_commit(cluster, client):
     async with await prepare(client) as consumer:
         records = await read(consumer, 3)
-        with pytest.raises(InvalidArgument, match="earlier record in/0@1"):
+        with pytest.raises(InvalidArgument, match=r"earlier record in/0@1.* in order.* one trans"):
             await copy(consumer, records[::2]).commit()
         records = await read(consumer, 3)
         await consumer.commit(records[0])

@@ -86,8 +86,9 @@ class Owned:
         if (omitted := self.uncommitted.first_omitted(spans)) is not None:
             raise InvalidArgument(
                 f"this transaction would also commit the earlier record {where}@{omitted}, which "
-                "it is not for: if that needs no outputs, pass it to `transaction` too, or first "
-                "call `consumer.commit(record)`"
+                "it is not for: commit the transactions of a partition in order, or use one "
+                "transaction for the whole list. If that record needs no outputs, pass it to "
+                "`transaction` too, or first call `consumer.commit(record)`"
             )
 
     def note_letter(self, record: ConsumedRecord[Any]) -> None:
