@@ -8,6 +8,7 @@ import pytest
 from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
 from quorumlog.client.producing.partitioner import partition_of_key
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
+from quorumlog.errors import OffsetOutOfRange
 from quorumlog.types import RecordData
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
@@ -193,3 +194,31 @@ async def test_a_consumer_with_a_checkpoint_reads_added_partitions_from_the_star
         # With named partitions, each begins where the program says.
         async with client.consumer("t", partitions=[0, 1], **options) as consumer:
             assert [record.value async for record in consumer] == []
+
+
+@simulated
+async def test_a_running_consumer_notices_a_loss_in_an_added_partition() -> None:
+    cluster = HookedCluster()
+    cluster.add_topic("t")
+    is_trimmed = asyncio.Event()
+    async with (
+        client_of(cluster) as client,
+        client_of(cluster) as other,
+        client.consumer("t", checkpoint="c", auto_commit_s=None) as consumer,
+    ):
+        find_offsets = consumer._first_offsets
+
+        async def find_late(starts: Any) -> dict[int, int]:
+            await is_trimmed.wait()
+            return await find_offsets(starts)
+
+        consumer._first_offsets = find_late  # type: ignore[method-assign]
+        cluster.add_partitions("t", 2)
+        await other.append_at("t", 1, 0, [b""] * 3)
+        await other.delete_before("t", 1, 2)
+        is_trimmed.set()
+        with pytest.raises(OffsetOutOfRange, match="partition 1 of 't': offset 0 "):
+            await anext(consumer)
+        assert await consumer.commit() == {0: 0, 1: 0}
+        await consumer.seek(1, "earliest")
+        assert (await anext(consumer)).offset == 2

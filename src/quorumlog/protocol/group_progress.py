@@ -22,7 +22,8 @@ class PartitionProgress:
         delivered: those of them that a queue consumer has.
         end: for dead letters, the offset up to which they are redriven.
         is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
-        is_committed: ``position`` is stored, and is not the placeholder of a Kafka group.
+        is_committed: ``position`` is stored, and is not the placeholder of a Kafka group. Or
+            it is offset 0 of a partition that was added while the group had the topic.
         redriven: where the dead letter of the first unfinished, redriven record of a consumer
             group is. Its age counts as lag.
         lost: the jobs that a queue has found deleted, and has passed.

@@ -103,3 +103,38 @@ def test_a_partition_without_a_committed_offset_is_not_out_of_range(client):
     client.delete_before("in", 2, 3)
     assert deleted(client) == [0, 0, 0]
     assert run(client) == []
+
+
+@pytest.mark.parametrize("kind", [kind for kind in BOUNDED if kind.startswith("group")])
+def test_a_group_notices_a_loss_in_an_added_partition(client, kind):
+    send(client, 1)
+    run(client, kind)
+    client.alter_topic("in", partitions=4)
+    send(client, 5, partition=2)
+    client.delete_before("in", 2, 3)
+    for _ in range(2):
+        assert deleted(client)[-4:] == [0, 0, 3, 0]
+        with pytest.raises(OffsetOutOfRange, match="partition 2 of 'in': offset 0 "):
+            run(client, kind)
+    client.group("g").reset("in", "earliest", partitions=[2])
+    assert run(client, kind) == [3, 4]
+
+
+def test_resets_of_some_partitions_of_a_new_topic_are_no_loss_in_the_others(client):
+    with client.consumer("idle", group="g", follow=False) as consumer:
+        work(consumer)
+    send(client, 5)
+    client.delete_before("in", 1, 3)
+    for _ in range(2):
+        client.group("g").reset("in", "earliest", partitions=[0])
+    assert deleted(client) == [0, 0, 0]
+    assert run(client) == [3, 4]
+
+
+def test_a_checkpoint_of_some_partitions_has_no_loss_in_the_others(client):
+    send(client, 1, partition=0)
+    send(client, 5)
+    client.delete_before("in", 1, 3)
+    with client.consumer("in", checkpoint="g", partitions=[0], follow=False) as consumer:
+        work(consumer)
+    assert run(client, "checkpoint") == [3, 4]

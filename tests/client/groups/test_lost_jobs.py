@@ -7,7 +7,7 @@ import pytest
 from quorumlog import InvalidArgument, deliver_after
 from quorumlog.server.groups import queue_state
 from quorumlog.types import RecordData
-from support.coordinators import on_nodes
+from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, drain, fail_leader, fill, letters, send, take
 from support.waiting import until
 
@@ -138,3 +138,23 @@ async def test_a_consumer_group_needs_a_reset_instead(cluster, client):
         await until(lambda: reader.seen)
     with pytest.raises(InvalidArgument, match="reset it"):
         await client.group("g").accept_loss("in")
+
+
+@pytest.mark.parametrize("meets_them", [False, True])
+@on_nodes(1)
+async def test_jobs_of_an_added_partition_are_counted(cluster, client, meets_them):
+    await fill(client, "in", 1, 1)
+    async with client.queue("in", "g") as queue:
+        await drain(queue)
+    await client.alter_topic("in", partitions=2)
+    async with new_client(cluster, "producer") as other:
+        await send(other, "in", [b""] * 5, 1)
+        await other.delete_before("in", 1, 4)
+    if meets_them:
+        async with client.queue("in", "g") as queue:
+            assert await drain(queue) == [(4, 1)]
+    assert await deleted(client) == {"in": 4}
+    assert await client.group("g").accept_loss("in") == 4
+    async with client.queue("in", "g") as queue:
+        assert await drain(queue) == ([] if meets_them else [(4, 1)])
+    assert await deleted(client) == {}

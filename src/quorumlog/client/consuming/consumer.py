@@ -319,15 +319,15 @@ class Consumer(StandaloneSource[V]):
     async def _add_partitions(self) -> None:
         """Read the partitions that were added since the consumer was opened.
 
-        They are read from their first record, whatever ``start`` is, because all of their records
-        were appended after the consumer was opened.
+        They are read from offset 0, whatever ``start`` is, because all of their records were
+        appended after the consumer was opened. If some are deleted already, the reader raises.
         """
         while len(self._readers) < self._partition_count:
             added = range(len(self._readers), self._partition_count)
             try:
                 offsets = await self._first_offsets(dict.fromkeys(added, "earliest"))
                 for partition, offset in offsets.items():
-                    self._begin(partition, offset)
+                    self._begin(partition, offset if partition in self._committed else 0)
             except QuorumlogError as error:
                 if not can_retry(error):
                     self._fail(error)

@@ -205,8 +205,9 @@ class Group:
         progress = stored.progress.get(source) or PartitionProgress(position, position)
         offsets, unread = await services.fetches.unread(*place, progress.position, layout.id)
         start = offsets.start
-        position = stored.positions.get(source, start)
-        progress = replace(progress, end=end)
+        was_added = stored.was_added(source)
+        position = stored.positions.get(source, 0 if was_added else start)
+        progress = replace(progress, end=end, is_committed=progress.is_committed or was_added)
         lag = progress.lag(start, unread.records)
         lag_s = 0.0
         if lag:
@@ -311,9 +312,13 @@ class Group:
             resets.append(Reset(source.partition, stored.positions.get(source), after))
             changes[position_key(source)] = b"%d" % after
         if resets and sources[0] not in stored.positions:
-            # Otherwise the first member would store its own start.
-            first = await self._services.offset(TopicPartition(topic, 0), layout.id, "earliest")
-            changes.setdefault(position_key(sources[0]), b"%d" % first)
+            # Otherwise the first member would store its own start, or take the other partitions for
+            # added ones. Kafka clients apply their own `auto.offset.reset` to those.
+            for source in sources[:1] if stored.has_kafka_commits else reversed(sources):
+                if position_key(source) not in changes and source not in stored.positions:
+                    place = TopicPartition(topic, source.partition)
+                    first = await self._services.offset(place, layout.id, "earliest")
+                    changes[position_key(source)] = b"%d" % first
         # After the positions: if this call fails in between, no record is skipped by accident.
         changes |= {key: None for source in wanted for key in stored.unfinished_keys(source)}
         if not dry_run:

@@ -19,12 +19,16 @@ skips the old records, but not those of the five minutes without a consumer.
 The newest note of the topic decides which rule applies::
 
     newest note                                    the partition begins at
-    none: only native members have committed       its first record
+    none, and a position has moved                 offset 0, so that deleted records are noticed
+    none, and no position has moved                its first record
     from a tool, after a native member's commit    its first record, unless the tool deleted its
                                                    position: then the next row applies
     any other with a time                          ``start`` or that time, whichever is earlier
     without a time (release 0.3)                   ``start``; or its first record, if a native
                                                    member has committed since
+
+Positions that have never moved may be from a reset of only some partitions, by a release before
+0.9. Then the others were not added, and their deleted records are no loss.
 
 Members of Kafka's new protocol can share the group, and go on committing in other partitions. So
 that time is at most the one at which they got the topic (``KAFKA_SINCE``).
@@ -127,10 +131,11 @@ class MissingPositions:
         """Choose the first position of ``source`` by the rules of this module, and store it."""
         topic_prefix = f"{source.topic}/{source.number}/"
         notes = await self._table.list(keys.KAFKA_COMMIT + topic_prefix)
-        if not notes:
-            await self._put([source], ["earliest"], entries)
-            return
         positions = await self._table.list(keys.POSITION + topic_prefix)
+        if not notes:
+            has_moved = any(each.revision > each.created_revision for each in positions)
+            await self._put([source], [] if has_moved else ["earliest"], entries)
+            return
         entries = {entry.key: entry for entry in (*notes, *positions)}
         newest = max(notes, key=lambda entry: entry.revision)
         native_revisions = [each.revision for each in positions if not _has_note(each, entries)]
@@ -157,7 +162,8 @@ class MissingPositions:
         await self._put([source], starts, entries)
 
     async def _put(self, sources: list[Source], starts: list[Start], entries: Entries) -> None:
-        """Store the earliest offset of ``starts`` as the position of each of ``sources``.
+        """Store the earliest offset of ``starts`` as the position of each of ``sources``, or 0
+        without any.
 
         Raises ComparisonFailed if a position is no longer as in ``entries``.
         """
@@ -179,4 +185,4 @@ class MissingPositions:
         offsets = []
         for start in starts:
             offsets.append(await self._services.nearest_offset(place, self._layout.id, start))
-        return min(offsets)
+        return min(offsets, default=0)

@@ -89,6 +89,8 @@ class StoredGroup:
         """The partitions with a note of a commit of Kafka's protocol."""
         self._placeholders: dict[Source, int] = {}
         """The revisions of the notes which say that their position is no commit."""
+        self._moved: set[Source] = set()
+        """Partition 0 of each topic in which a position has moved."""
 
     @classmethod
     async def read(cls, table: AsyncTable[bytes]) -> Self:
@@ -114,6 +116,8 @@ class StoredGroup:
             self.positions[source] = progress.position = number
             progress.oldest = min(progress.oldest, number)
             progress.is_committed = self._placeholders.get(source) != entry.revision
+            if entry.revision > entry.created_revision:
+                self._moved.add(source._replace(partition=0))
         elif prefix == keys.REDRIVE and source is not None and number is not None:
             self.redriven[source] = number
         elif prefix == keys.BLOCKED and source is not None:
@@ -234,6 +238,19 @@ class StoredGroup:
         if source not in self.progress:
             self.progress[source] = PartitionProgress(oldest=_NO_OFFSET)
         return self.progress[source]
+
+    def was_added(self, source: Source) -> bool:
+        """Whether ``source`` has no position, and begins at offset 0 (``missing_positions.py``)."""
+        first = source._replace(partition=0)
+        return source not in self.positions and first in self._moved and first not in self._noted
+
+    @property
+    def has_kafka_commits(self) -> bool:
+        return bool(self._notes)
+
+    @cached_property
+    def _noted(self) -> set[Source]:
+        return {each._replace(partition=0) for each in self._notes}
 
     def has_native_owner(self, source: Source) -> bool:
         return self.owners.get(source) in self._tokens

@@ -100,6 +100,18 @@ def value_of(state: TableState, key: str) -> bytes | None:
     return None if row is None else row.value
 
 
+def has_all_positions(state: TableState, source: keys.Source, scope: str = "") -> bool:
+    """Whether the partitions without a position in the topic of ``source`` were added later, and
+    begin at offset 0. ``client/groups/missing_positions.py`` has the rule."""
+    topic = f"{source.topic}/{source.number}/"
+    if value_of(state, f"{scope}{keys.POSITION}{topic}0") is None:
+        return False
+    if any(rows_of(state, scope + keys.KAFKA_COMMIT + topic, 1)):
+        return False
+    positions = rows_in_pages(state, scope + keys.POSITION + topic)
+    return any(row.revision > row.created_revision for _, row in positions)
+
+
 def scopes_of(state: TableState, after: str = "") -> Iterator[str]:
     """The scopes of the groups in the shared table, sorted, beginning behind the scope ``after``.
     ``state`` may change between two of them."""

@@ -27,7 +27,7 @@ from quorumlog.protocol.group_letters import (
 )
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.queue_notes import picked_in
-from quorumlog.server.groups.control import rows_in_pages, rows_of
+from quorumlog.server.groups.control import has_all_positions, rows_in_pages, rows_of
 
 
 @dataclass(slots=True)
@@ -36,6 +36,7 @@ class GroupProgress:
 
     Attributes:
         partitions: for each partition that has a position.
+        complete: partition 0 of each topic whose partitions without a position begin at offset 0.
         members: the number of members that subscribe to each topic.
         other_keys: the number of keys of members and unfinished records that were read. The caller
             limits the work of one scrape by it.
@@ -46,6 +47,7 @@ class GroupProgress:
     members: Counter[str] = field(default_factory=Counter)
     other_keys: int = 0
     has_letter_topic: bool = False
+    complete: set[Source] = field(default_factory=set)
     tallies: dict[str, dict[Source, Tally]] = field(default_factory=dict)
 
 
@@ -67,6 +69,8 @@ async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
         if source is not None and offset is not None:
             is_committed = not _is_placeholder(state, scope, source)
             group.partitions[source] = PartitionProgress(offset, offset, is_committed=is_committed)
+            if source.partition == 0 and has_all_positions(state, source, scope):
+                group.complete.add(source)
     async for rest, value in _values(state, keys.REDRIVE):
         # A queue reads its dead letters only up to this offset, not to the end of their topic.
         source = Source.parse(rest)

@@ -38,7 +38,7 @@ from quorumlog.protocol.queue_notes import (
     picked_in,
 )
 from quorumlog.protocol.topic_id import TopicId, first_group_of
-from quorumlog.server.groups.control import rows_in_pages, value_of
+from quorumlog.server.groups.control import has_all_positions, rows_in_pages, value_of
 from quorumlog.server.groups.ports import Topics
 from quorumlog.server.groups.reading import Rereader
 
@@ -147,7 +147,8 @@ class QueueChanges:
         """Forget the deleted jobs, and their number. Those that a consumer has may still finish."""
         replica = self._replica
         await replica.lead()
-        if value_of(replica.state, f"{keys.POSITION}{source}") is None:
+        is_stored = value_of(replica.state, f"{keys.POSITION}{source}") is not None
+        if not is_stored and not has_all_positions(replica.state, source):
             return False
         start, _ = await self._topics.find_start(source)
         chunks = []
@@ -161,7 +162,7 @@ class QueueChanges:
             self._drop_before(source, chunks[first : first + _CHUNKS_PER_BATCH], start)
             await replica.committed()
         await replica.lead()
-        position = self._number(keys.POSITION, source, start)
+        position = self._number(keys.POSITION, source, start if is_stored else 0)
         passed = min(start, self._number(keys.REDRIVE, source, start))
         if position >= passed and not self._number(keys.LOST, source, 0):
             return bool(chunks)

@@ -79,7 +79,7 @@ from quorumlog.protocol.pending_jobs import (
 )
 from quorumlog.protocol.queue_notes import Failure, ahead_key, death_key, is_picked, picked_in
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
-from quorumlog.server.groups.control import rows_in_pages, value_of
+from quorumlog.server.groups.control import has_all_positions, rows_in_pages, value_of
 from quorumlog.server.groups.delayed import Delayed, Times, clock_of
 from quorumlog.server.groups.key_order import KeyOrder
 from quorumlog.server.groups.lost_jobs import add_lost
@@ -144,7 +144,8 @@ class Lane:
             is at a limit. The queue's server writes that key.
         dormant: loaded chunks whose records all wait for their keys. They count in ``count``, and
             move to ``chunks`` when one of them is needed.
-        has_position: the table has its position. Otherwise it begins wherever the partition does.
+        has_position: the table has its position, or the partition was added and begins at offset 0.
+            Otherwise it begins wherever the partition does.
         deleted: for the marks among the fresh records, the number of lost jobs that they stand for.
         picked: the dead letters that a redrive omits. They can have states beyond ``position``.
         ahead: the unfinished jobs that were redriven alone.
@@ -241,7 +242,7 @@ class QueueState:
         position = keys.number_of(value_of(state, f"{keys.POSITION}{source}"))
         order = KeyOrder() if self._ordered else None
         lane = self.lanes[source] = Lane(source, position or 0, order)
-        lane.has_position = position is not None
+        lane.has_position = position is not None or has_all_positions(state, source)
         lane.picked = picked_in(value_of(state, f"{keys.PICKED}{source}"))
         lane.failure = _failure_in(state, source)
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None

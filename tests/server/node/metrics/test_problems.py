@@ -236,6 +236,19 @@ async def test_a_group_and_a_checkpoint_that_retention_has_passed(node, client):
     await expect(client)
 
 
+async def test_a_group_and_a_queue_that_have_lost_records_of_an_added_partition(node, client):
+    await send(client, 1)
+    await place_readers(client, "t", 0)
+    for name in "gq":
+        await client.group(name).reset("t", 1)
+    await client.alter_topic("t", partitions=2)
+    await client.append_at("t", 1, 0, [b""] * 3)
+    await expect(client)
+    await client.delete_before("t", 1, 2)
+    await expect(client, "GroupOutOfRange", "GroupOutOfRange")
+    assert (await scrape(node))("group_deleted_records") == 4
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("cleanup", ["compact", "scavenge"])
 async def test_readers_among_compacted_records_are_no_problem(tmp_path, cleanup):

@@ -353,7 +353,8 @@ async def _greatest(samples: Samples, lags: Sequence[_Lag], count: int) -> list[
 
 def _progress_in(progress: GroupProgress, topic: Topic, partition: int) -> PartitionProgress:
     source = Source(topic.name, topic.partitions[0].group, partition)
-    return progress.partitions.get(source) or PartitionProgress()
+    was_added = source._replace(partition=0) in progress.complete
+    return progress.partitions.get(source) or PartitionProgress(is_committed=was_added)
 
 
 def _write_lag(samples: Samples, lag: _Lag, *labels: str) -> None:
