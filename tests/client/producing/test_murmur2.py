@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner import murmur2
 
-from quorumlog.client.producing.partitioner import murmur2_partition
 from quorumlog.errors import InvalidArgument
+from quorumlog.log.format.partitioners import murmur2_partition
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 

@@ -238,7 +238,10 @@ CHANGES = {
         HARMS_EVENTS | {keyed: UnsafeChange, compacted: UnsafeChange},
     ),
     "trim": (lambda client, topic: client.delete_before(topic, 0, 1), HARMS_EVENTS),
-    "cleanup compact": (alter(cleanup="compact"), {event_store: UnsafeChange}),
+    "cleanup compact": (
+        alter(cleanup="compact"),
+        {event_store: UnsafeChange, input_of_a_queue: UnsafeChange},
+    ),
     "retention_ms": (alter(retention_ms=600_000), HARMS_EVENTS),
     "retention_bytes": (alter(retention_bytes=1 << 20), HARMS_EVENTS),
     "retention_records": (alter(retention_records=100), HARMS_EVENTS),

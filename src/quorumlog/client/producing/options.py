@@ -9,10 +9,10 @@ from quorumlog.client.defaults import (
     DEFAULT_BUFFER_BYTES,
     DEFAULT_DELIVERY_TIMEOUT_S,
 )
-from quorumlog.client.producing.partitioner import PARTITIONERS
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
+from quorumlog.log.format.partitioners import PARTITIONERS
 from quorumlog.types import MAX_BATCH_BYTES, V
 
 

@@ -13,8 +13,7 @@ port refuses a client that does not.
 
 import asyncio
 import random
-import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import chain, islice
 from math import inf
@@ -22,18 +21,15 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog._base.runtime.calling_thread import client_time_s, enter_loop
 from quorumlog._base.runtime.tasks import gather
-from quorumlog._base.scalars import as_bytes
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_KAFKA, SPARSE
+from quorumlog.log.format.partitioners import NATIVE, PARTITIONERS
 from quorumlog.protocol.partitioning import partition_of_key as partition_of_key
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.fetch_calls import FetchCalls
     from quorumlog.client.routing.leader_calls import LeaderCalls
     from quorumlog.client.routing.routes import Routes, TopicLayout
-
-NATIVE: Final = "crc32c"
 
 _SAMPLE_S: Final = 10.0
 """Partitions that cannot be read within this time are left out of a sample."""
@@ -43,24 +39,6 @@ _CONCURRENT_READS: Final = 8
 _CERTAIN_ODDS: Final = 2**24
 _UNREAD_S: Final = 60.0
 """A client samples a topic again after this time, if it could not read its keys."""
-
-
-def murmur2_partition(key: bytes | str, partition_count: int) -> int:
-    """Return the partition that Kafka's Java client chooses for ``key``. It drops the sign bit."""
-    data = key if type(key) is bytes else as_bytes("a key", key)
-    return (loops.encoding.murmur2(data) & 0x7FFFFFFF) % partition_count
-
-
-def crc32_partition(key: bytes | str, partition_count: int) -> int:
-    """Return the partition that librdkafka chooses by default."""
-    return zlib.crc32(key if type(key) is bytes else as_bytes("a key", key)) % partition_count
-
-
-PARTITIONERS: Final[Mapping[str, Callable[[bytes | str, int], int]]] = {
-    NATIVE: partition_of_key,
-    "murmur2": murmur2_partition,
-    "crc32": crc32_partition,
-}
 
 
 class KeySample:

@@ -14,15 +14,11 @@ from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.producing.encoding import key_of
 from quorumlog.client.producing.options import ProducerOptions
-from quorumlog.client.producing.partitioner import (
-    NATIVE,
-    PARTITIONERS,
-    StickyPartitioner,
-    followed_partitioner,
-)
+from quorumlog.client.producing.partitioner import StickyPartitioner, followed_partitioner
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError
+from quorumlog.log.format.partitioners import NATIVE, PARTITIONERS
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.types import RecordLike
 

@@ -2,9 +2,11 @@
 
 ``TopicAdmin`` asks the guard before it alters, trims or deletes a topic, unless the operator has
 given ``force``. Only the check that a topic can become a table also applies with ``force``. The
-guard protects five things:
+guard protects six things:
 
-- Keyed and compacted topics: more partitions would send most keys to another partition.
+- Keyed and compacted topics: more partitions would send most keys to another partition. For
+  the same reason, a topic whose keys have moved cannot become compacted.
+- Queues: compaction would delete unfinished jobs.
 - Event stores: retention, trimming or compaction would cut the beginnings off their streams. No
   setting marks a topic as an event store, so the guard reads some of its records.
 - Tables: one that is deleted may have locks, members, or transactions that are not delivered yet.
@@ -51,6 +53,7 @@ from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.partition.values import Earliest, Latest
+from quorumlog.types import Record
 
 if TYPE_CHECKING:
     from quorumlog.server.groups.readers import GroupReaders
@@ -62,7 +65,9 @@ _SAMPLE_READS: Final = 8
 _NEWEST_RECORDS: Final = 100
 """The search among the newest records begins this far before the end."""
 _SAMPLE_PARTITIONS: Final = 16
-"""The search for dead letters reads at most this number of partitions."""
+"""The searches for dead letters and moved keys read at most this number of partitions."""
+_SAMPLE_RECORDS: Final = 256
+"""The search for moved keys looks at this number of records in each partition."""
 _PARTIAL_STREAMS: Final = (
     "would delete the first events of its streams, which would then load without them: use "
     "`truncate` or `delete` of the store, and cleanup scavenge"
@@ -136,6 +141,13 @@ class TopicGuard:
         is_newly_compacted = after.cleanup == COMPACT != before.cleanup
         if is_newly_compacted or _lowered_limit(before, after):
             await self.check_redrives(name, topic_id, "these settings could delete")
+        await self._check_events(topic, after, topic_id)
+        if is_newly_compacted:
+            await self._check_no_queue(name)
+            await self._check_keys_in_place(topic, max(partitions, len(topic.partitions)), topic_id)
+
+    async def _check_events(self, topic: Topic, after: TopicConfig, topic_id: TopicId) -> None:
+        before = topic.config
         harm = _harm_to_events(before, after)
         if harm is None or not before._can_hold_events:
             return
@@ -147,6 +159,66 @@ class TopicGuard:
                 f"topic {topic.name!r} is empty, and an open event store may use it, whose streams "
                 f"compaction would cut: choose the cleanup when you create a topic. {HOW_TO_FORCE}"
             )
+
+    async def _check_no_queue(self, name: str) -> None:
+        """Refuse compaction under a queue. One without a backlog can have one at any time."""
+        if not any(it.name.startswith(QUEUE_TABLE) for it in self._broker.metadata.topics()):
+            return
+        try:
+            queues = await self._group_readers().queues_on(name)
+        except Unavailable as error:
+            raise Unavailable(
+                f"topic {name!r} may have a queue, and {error}. {HOW_TO_FORCE}"
+            ) from error
+        if queues:
+            raise UnsafeChange(
+                f"topic {name!r} has the queue {queues[0]!r}, and with cleanup compact a later "
+                "record of the same key would delete an unfinished job: use a retention limit, or "
+                f"delete the queue. {HOW_TO_FORCE}"
+            )
+
+    async def _check_keys_in_place(self, topic: Topic, count: int, topic_id: TopicId) -> None:
+        """Refuse compaction if no partitioner finds the oldest keys among ``count`` partitions.
+        The records decide, because the metadata does not say when partitions were added."""
+        if count == 1:
+            return
+        from quorumlog.log.format.partitioners import PARTITIONERS
+
+        fitting = list(PARTITIONERS.values())
+        for partition in range(min(len(topic.partitions), _SAMPLE_PARTITIONS)):
+            try:
+                records = await self._oldest_records(topic.name, partition, topic_id)
+            except OffsetOutOfRange:
+                continue  # retention has just deleted these records
+            except (StorageError, Unavailable) as error:
+                raise Unavailable(
+                    f"the keys of {topic.name}/{partition} cannot be read to tell whether "
+                    f"compaction would find them: {error}. {HOW_TO_FORCE}"
+                ) from error
+            for record in islice(records, _SAMPLE_RECORDS):
+                if record.key:  # librdkafka sends an empty key to any partition
+                    fitting = [it for it in fitting if it(record.key, count) == partition]
+            if not fitting:
+                raise UnsafeChange(
+                    f"topic {topic.name!r} has keys outside the partition that a producer chooses "
+                    f"among {count}, as after adding partitions: with cleanup compact, new values "
+                    "and tombstones would not replace them. Copy the records to a new topic with "
+                    f"cleanup compact. {HOW_TO_FORCE}"
+                )
+
+    async def _oldest_records(
+        self, name: str, partition: int, topic_id: TopicId
+    ) -> Iterator[Record]:
+        """Those of one read. They are decoded as the caller takes them."""
+        start = await self._relay.find_offset(name, partition, Earliest(), topic_id)
+        fetched = await self._relay.fetch(name, partition, start, _READ_BYTES, 0.0, topic_id)
+        return (
+            record
+            for batch in iterate_batches(fetched.data)
+            if batch.header.kind is Kind.RECORDS
+            for record in decode_records(batch.header, batch.body)
+            if record.offset >= start
+        )
 
     async def check_had_no_transactions(self, name: str) -> None:
         """Raise InvalidArgument if the topic has had transactions of Kafka. A key index and a table
@@ -277,16 +349,9 @@ class TopicGuard:
 
         try:
             for partition in islice(partitions, _SAMPLE_PARTITIONS):
-                start = await self._relay.find_offset(name, partition, Earliest(), topic_id)
-                fetched = await self._relay.fetch(
-                    name, partition, start, _READ_BYTES, 0.0, topic_id
-                )
-                for batch in iterate_batches(fetched.data):
-                    if batch.header.kind is Kind.RECORDS and any(
-                        ORIGIN_TOPIC in record.headers
-                        for record in decode_records(batch.header, batch.body)
-                    ):
-                        return True
+                records = await self._oldest_records(name, partition, topic_id)
+                if any(ORIGIN_TOPIC in record.headers for record in records):
+                    return True
         except (OffsetOutOfRange, StorageError, Unavailable):
             return True
         return False

@@ -2,7 +2,8 @@
 
 Their positions are in their own tables, so a partition does not know its groups. Before a rare and
 irreversible step, a node therefore reads the tables from their leaders: the leader of a compacted
-partition before it removes tombstones, and the guard of topics before dead letters are deleted.
+partition before it removes tombstones, and the guard of topics before dead letters or jobs can be
+deleted.
 """
 
 import asyncio
@@ -91,6 +92,17 @@ class GroupReaders:
                 await defer_if_long(Work.MAINTENANCE)
         await self._ask_all(ask, GROUP_TABLE, QUEUE_TABLE)
         return {at: sorted(groups) for at, groups in found.items()}
+
+    async def queues_on(self, topic: str) -> list[str]:
+        """The queues that have had a consumer for ``topic``, sorted."""
+        found: list[str] = []
+
+        async def ask(table: str) -> None:
+            if await self._value(table, f"{keys.SETTINGS}{topic}") is not None:
+                found.append(table.removeprefix(QUEUE_TABLE))
+
+        await self._ask_all(ask, QUEUE_TABLE)
+        return sorted(found)
 
     async def redriven(self, topic: str, number: int) -> list[Redriven]:
         """The unfinished redrives from the dead-letter ``topic``, whose first Raft group is

@@ -12,9 +12,10 @@ from typing import Final
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producing.partitioner import NATIVE, KeySample, sample_keys
+from quorumlog.client.producing.partitioner import KeySample, sample_keys
 from quorumlog.log.format.batch import CODEC_KAFKA, Draft
 from quorumlog.log.format.kafka.errors import InvalidRecord
+from quorumlog.log.format.partitioners import NATIVE
 from quorumlog.log.format.records import decode_records
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import TopicId

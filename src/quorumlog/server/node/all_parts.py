@@ -36,6 +36,7 @@ import quorumlog.log._pb.columns_pb2
 import quorumlog.log.cleaning.compaction
 import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
+import quorumlog.log.format.partitioners
 import quorumlog.log.holes.flipped_bits
 import quorumlog.log.key_index.query_read
 import quorumlog.log.key_index.runs.store
