@@ -76,6 +76,7 @@ import quorumlog.server.control.read_caches
 import quorumlog.server.groups.assignor
 import quorumlog.server.groups.position_check
 import quorumlog.server.groups.queue_server
+import quorumlog.server.groups.readers
 import quorumlog.server.groups.stores.expiry
 import quorumlog.server.groups.stores.moving
 import quorumlog.server.node.scrub_calls
