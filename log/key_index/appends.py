@@ -317,7 +317,7 @@ def _check_no_streams(
 
     Raises:
         WouldBlock: in an event loop, for several keys or a record that is not cached.
-        UploadsNeeded: repeat the check with these records in ``uploaded``.
+        UploadsNeeded: in a thread. Repeat the check with these records in ``uploaded``.
     """
     entries: dict[int, Entry] = {}
     for key in keys:
@@ -348,6 +348,8 @@ def _records_of(
     in_bucket = range(recent.index.start_offset, local_start)
     offsets = [entry.offset for entry in entries if entry.offset in in_bucket]
     if missing := [offset for offset in offsets if offset not in uploaded]:
+        if not may_block():
+            raise WouldBlock  # a caller that cannot wait for the disk cannot wait for the bucket
         raise UploadsNeeded(missing)
 
 

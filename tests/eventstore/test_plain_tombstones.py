@@ -17,6 +17,7 @@ from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.partition.key_lookups import KeyLookups
 from server.tiering.test_erasure import Store
+from sim.key_stores import SimKeyStores
 from support.kafka_batches import Sent, built
 from support.kafka_wire import session_of
 from support.virtual_time import simulated
@@ -185,3 +186,17 @@ async def test_a_kafka_producer_cannot_delete_a_stream_that_only_the_bucket_has(
             await asyncio.sleep(3)
         assert await brokers.versions("a") == [0]
         assert (await wire.produce("t", built([Sent(None, b"gone")]))).error_code == Code.NONE
+
+
+@simulated
+async def test_a_check_in_the_event_loop_waits_for_a_key_that_only_the_bucket_has(monkeypatch):
+    monkeypatch.setattr(SimKeyStores, "cached_share", 1.0)
+    async with Store("abc") as brokers:
+        await brokers.opened()
+        await brokers.add(1, "plain")
+        await brokers.add(80, "kept")
+        await asyncio.sleep(3)
+        assert brokers.replica().log.start_offset > 0
+        assert await brokers.versions("plain") == [0]
+        await brokers.delete_stream("plain")
+        assert 0 not in await brokers.versions("plain")

@@ -312,7 +312,7 @@ def with_kafka_edits(settings: Mapping[str, str], edits: Iterable[str]) -> dict[
         else:
             result.pop(name, None)
     _check_kafka_size(name + value for name, value in result.items())
-    return result
+    return dict(sorted(result.items()))  # as on a node that has read them from a snapshot
 
 
 def _check_kafka_edits(edits: Iterable[str]) -> None:
