@@ -242,7 +242,7 @@ async def test_a_restored_node_has_its_tables_and_completes_their_transactions(
             without_deliveries.setattr(Courier, "add", lambda *_: None)
             await transaction(b"pending").commit()
         await asyncio.to_thread(back_up_node, tmp_path / "old", tmp_path / "backup")
-    restore_node([tmp_path / "backup"], tmp_path / "new")
+    restore_node([tmp_path / "backup"], tmp_path / "new", allow_missing=True)  # t3 is ahead
     async with node_in("new") as node, quorumlog.AsyncClient(node.address) as client:
         await transaction(b"later").delete_in(client.table("t3"), "c").commit()
         assert await client.table("t3").list() == []

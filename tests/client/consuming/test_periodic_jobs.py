@@ -80,6 +80,7 @@ def test_a_job_that_reads_until_a_timeout_calls_back_and_commits(client):
 
 MODULE = """
 import sys, threading, quorumlog
+from contextlib import suppress
 
 def never_calls_back(client):
     consumer = client.group_consumer("in", "g", auto_commit_s=3600, on_revoked=print)
@@ -89,6 +90,7 @@ def never_calls_back(client):
 def loses_an_output(client):
     client.fence("in", 0, 2)
     client.producer("in", fencing_token=1).produce(b"")
+    raise ZeroDivisionError  # a normal close raises instead of warning
 
 def is_correct(client):
     with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
@@ -96,7 +98,7 @@ def is_correct(client):
 
 def run():
     for job in never_calls_back, loses_an_output, is_correct:
-        with quorumlog.connect("memory:") as client:
+        with suppress(ZeroDivisionError), quorumlog.connect("memory:") as client:
             client.create_topic("in")
             client.append_at("in", 0, 0, [b"1"] * 5)
             job(client)

@@ -210,6 +210,7 @@ async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster,
         remove_last_tombstones(patch)
         await send(client, "in", [(b"k", b""), (b"k", None)])
         await until(is_empty, 80)
+    await client.alter_topic("in", cleanup="delete")  # a new queue refuses a compacted topic
     async with Reader(client, auto_commit_s=0.1), client.queue("in", "q") as queue:
         with pytest.raises(TimeoutError):
             await queue.get(1)

@@ -152,7 +152,7 @@ def test_a_kafka_consumer_keeps_its_offset_until_retention_deletes_a_record_afte
 def test_native_readers_also_continue_after_retention_has_deleted_the_skipped_offsets():
     async def scenario(cluster):
         await cluster.start(*OLD, "n1")
-        assert await cluster.values(group="g", start="earliest") == FIRST
+        assert await cluster.values(group="g", start="earliest", auto_commit_s=5) == FIRST
         async with cluster.client() as client, client.queue(TOPIC, "q") as queue:
             for _ in FIRST:
                 await (await queue.get(10.0)).accept()
@@ -176,7 +176,7 @@ def test_native_readers_also_continue_after_retention_has_deleted_the_skipped_of
                 await cluster.produce(b"new")
                 assert (await anext(aiter(waiting))).value == b"new"
                 assert (await queue.get(10.0)).value == b"new"
-        assert await cluster.values(group="g", start="latest") == [b"new"]
+        assert await cluster.values(group="g", start="latest", auto_commit_s=5) == [b"new"]
         with pytest.raises(OffsetOutOfRange):
             await cluster.values(start=RECORDS - 1)
 
