@@ -58,31 +58,31 @@ class Twin(NamedTuple):
 TWINS: Final = (
     Twin("client.blocking.client.Client", "client.client.AsyncClient", "_client"),
     Twin(
-        "client.blocking.producer.SyncProducer", "client.producing.producer.Producer", "_producer"
+        "client.blocking.producer.Producer", "client.producing.producer.AsyncProducer", "_producer"
     ),
     Twin(
-        "client.blocking.consumer.SyncConsumer", "client.consuming.consumer.Consumer", "_consumer"
+        "client.blocking.consumer.Consumer", "client.consuming.consumer.AsyncConsumer", "_consumer"
     ),
     Twin(
-        "client.blocking.consumer.SyncMultiTopicConsumer",
-        "client.consuming.multi_topic.MultiTopicConsumer",
+        "client.blocking.consumer.MultiTopicConsumer",
+        "client.consuming.multi_topic.AsyncMultiTopicConsumer",
         "_consumer",
     ),
     Twin(
-        "client.blocking.group_consumer.SyncGroupConsumer",
-        "client.groups.consumer.GroupConsumer",
+        "client.blocking.group_consumer.GroupConsumer",
+        "client.groups.consumer.AsyncGroupConsumer",
         "_consumer",
     ),
     Twin(
-        "client.blocking.group_consumer.SyncGroupTransaction",
-        "client.groups.consumer.GroupTransaction",
+        "client.blocking.group_consumer.GroupTransaction",
+        "client.groups.consumer.AsyncGroupTransaction",
     ),
-    Twin("client.blocking.queue.SyncQueue", "client.groups.queue.Queue", "_queue"),
-    Twin("client.blocking.queue.SyncJob", "client.groups.jobs.Job"),
-    Twin("client.groups.admin.SyncGroup", "client.groups.admin.Group", "_group"),
+    Twin("client.blocking.queue.Queue", "client.groups.queue.AsyncQueue", "_queue"),
+    Twin("client.blocking.queue.Job", "client.groups.jobs.AsyncJob"),
+    Twin("client.groups.admin.Group", "client.groups.admin.AsyncGroup", "_group"),
     Twin(
-        "client.admin.permissions.SyncPermissions",
         "client.admin.permissions.Permissions",
+        "client.admin.permissions.AsyncPermissions",
         "_permissions",
     ),
     Twin("client.blocking.topic_log.TopicLog", "client.events.topic_log.AsyncTopicLog", "_log"),
@@ -113,7 +113,7 @@ TWINS: Final = (
 TRANSLATED: Final = (
     Twin("client.blocking.consumer.Batches", "client.consuming.record_source.AsyncBatches"),
     Twin(
-        "client.blocking.consumer.SyncRecordSource", "client.consuming.record_source.RecordSource"
+        "client.blocking.consumer.RecordSource", "client.consuming.record_source.AsyncRecordSource"
     ),
     Twin(
         "client.blocking.topic_store.TopicEventStore",
@@ -125,27 +125,25 @@ TRANSLATED: Final = (
 )
 DOCSTRINGS_ONLY: Final = (
     Twin(
-        "client.blocking.consumer.SyncStandaloneSource",
-        "client.consuming.standalone.StandaloneSource",
+        "client.blocking.consumer.StandaloneSource",
+        "client.consuming.standalone.AsyncStandaloneSource",
     ),
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
-    Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
+    Twin("replicated.replicated.Replicated", "replicated.machine.MachineGroup"),
     Twin("embedded.aio.AsyncLog", "embedded.log.EmbeddedLog"),
 )
 """All their methods are written by hand, and only the docstrings are copied."""
 
 _READS: Final = ("__anext__", "batches", "next_batch", "getmany", "is_stopped")
 ITERATION: Final = {
-    "SyncRecordSource": (*_READS, "_next_batch"),
-    "SyncGroupConsumer": (*_READS, "__aiter__"),
+    "RecordSource": (*_READS, "_next_batch"),
+    "GroupConsumer": (*_READS, "__aiter__"),
 }
 """The only methods that are translated for these copies. The function ``_seconds`` of their module
 checks timeouts: in the wrapper of ``checks_arguments``, a signal handler could drop a result."""
 
 RENAMED: Final = {
-    "GroupConsumer": "SyncGroupConsumer",
-    "Queue": "SyncQueue",
     "StopAsyncIteration": "StopIteration",
     "TaskCalls": "ThreadCalls",
     "__aenter__": "__enter__",
@@ -164,7 +162,7 @@ LEASES: Final = {
 }
 """Results that must be revoked if Ctrl-C interrupts the call."""
 
-HANDLES: Final = {"Election", "Lock", "SyncGroup", "SyncProducer", "SyncQueue", "Table"}
+HANDLES: Final = {"Election", "Lock", "Group", "Producer", "Queue", "Table"}
 """Results that are created again in the child of a fork."""
 
 DIRECT: Final = {
@@ -179,8 +177,8 @@ ASYNCIO_PARAMETER: Final = "cancel_on_loss"
 LEFT_OUT: Final = {
     "Leadership": "on_loss",
     "ProjectionRunner": "_close_unopened _ended _start_task _to_thread",
-    "SyncProducer": "buffered_bytes",
-    "SyncQueue": "take",
+    "Producer": "buffered_bytes",
+    "Queue": "take",
     "TopicEventStore": "_prepare",
 }
 """Methods of the original that only code in the event loop uses."""
@@ -195,15 +193,15 @@ DIFFERENT: Final = {
     "ProjectionRunner.start",
     "ProjectionRunner.stop",
     "ProjectionRunner.wait_for",
-    "SyncGroupConsumer.close",
-    "SyncProducer.abort",
-    "SyncProducer.produce",
-    "SyncProducer.send_many",
-    "SyncProducer.submit",
-    "SyncQueue.get",
-    "SyncQueue.work",
-    "SyncRecordSource.to_arrow",
-    "SyncRecordSource.work",
+    "GroupConsumer.close",
+    "Producer.abort",
+    "Producer.produce",
+    "Producer.send_many",
+    "Producer.submit",
+    "Queue.get",
+    "Queue.work",
+    "RecordSource.to_arrow",
+    "RecordSource.work",
 }
 """Methods by hand that have their own docstring and parameters."""
 

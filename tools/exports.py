@@ -55,7 +55,7 @@ def generated(source: str) -> str:
 
 def _origins(statements: Iterable[ast.stmt]) -> dict[str, str]:
     """Return the names that ``statements`` import from today's modules of quorumlog, each with its
-    ``module``, or with ``module:name`` if the import renames it."""
+    module."""
     origins = {}
     for statement in statements:
         if not isinstance(statement, ast.ImportFrom):
@@ -64,10 +64,7 @@ def _origins(statements: Iterable[ast.stmt]) -> dict[str, str]:
         if not module.startswith("quorumlog.") or module.startswith("quorumlog._released"):
             continue
         for alias in statement.names:
-            if alias.asname is None:
-                origins[alias.name] = module
-            else:
-                origins[alias.asname] = f"{module}:{alias.name}"
+            origins[alias.name] = module
     return origins
 
 

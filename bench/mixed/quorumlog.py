@@ -26,7 +26,7 @@ from bench.mixed.neighbour import (
 from bench.peers.system import START_LIMIT_S, repeat_until_done
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
-from quorumlog import AsyncClient, Client, Job, PartitionInfo, QuorumlogError
+from quorumlog import AsyncClient, AsyncJob, Client, PartitionInfo, QuorumlogError
 from quorumlog.eventstore import Event, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner
 
@@ -138,7 +138,7 @@ def _load_streams(site: Site, progress: Progress) -> None:
 
 
 def _work_off_backlog(site: Site, progress: Progress) -> None:
-    async def handle(job: Job[bytes | None]) -> None:
+    async def handle(job: AsyncJob[bytes | None]) -> None:
         progress.add(1)
 
     async def work() -> None:

@@ -15,7 +15,7 @@ from bench.report import release
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, QuorumlogError
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 
 VARIANT: Final = Variant("quorumlog")
 
@@ -41,7 +41,7 @@ class _Quorumlog(Cluster):
     def __init__(self, cluster: LocalCluster, client: AsyncClient) -> None:
         self._cluster = cluster
         self._client = client
-        self._producers: dict[str, Producer[bytes]] = {}
+        self._producers: dict[str, AsyncProducer[bytes]] = {}
 
     def client(self, variant: Variant) -> Client:
         return Client(

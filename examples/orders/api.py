@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol
 
 from examples.orders.http_server import Request, Response
 from examples.orders.orders import EVENTS, Orders, encode_event
-from quorumlog import Group, QuorumlogError, Refused
+from quorumlog import MachineGroup, QuorumlogError, Refused
 from quorumlog.errors import InvalidArgument, NotLeader, OutcomeUnknown, Unavailable
 
 _PATH: Final = re.compile(r"/orders/([A-Za-z0-9-]{1,64})(?:/([a-z]+))?")
@@ -40,11 +40,15 @@ class NodeStatus(Protocol):
 class OrdersApi:
     """Answers the HTTP requests to one node.
 
-    It uses only the interface :class:`quorumlog.Group`, so tests can pass a group in memory.
+    It uses only the interface :class:`quorumlog.MachineGroup`, so tests can pass a group in memory.
     """
 
     def __init__(
-        self, group: Group, orders: Orders, node: NodeStatus, http_addresses: Mapping[str, str]
+        self,
+        group: MachineGroup,
+        orders: Orders,
+        node: NodeStatus,
+        http_addresses: Mapping[str, str],
     ) -> None:
         """``http_addresses`` has the HTTP address of each node by name."""
         self._group = group

@@ -6,7 +6,7 @@ Most programs need only these names:
 - ``Client``: creates topics, and returns producers, consumers, queues, tables and event stores.
 - ``TopicConfig``: the settings of a topic, such as its retention.
 - ``JSON``: the codec that stores values as JSON.
-- ``SyncProducer``: what ``client.producer`` returns. Begin with its ``send``.
+- ``Producer``: what ``client.producer`` returns. Begin with its ``send``.
 - ``ConsumedRecord``: what ``client.consumer(...).work(handler)`` passes to the handler.
 - ``EventStore``: what ``client.event_store`` returns, for events in streams.
 - ``ABSENT``: the condition that a stream or a key does not exist yet.
@@ -146,28 +146,22 @@ if TYPE_CHECKING:
         ReplacementInfo,
         StopInfo,
     )
-    from quorumlog.client.admin.permissions import Permissions as AsyncPermissions
-    from quorumlog.client.admin.permissions import SyncPermissions
+    from quorumlog.client.admin.permissions import AsyncPermissions, Permissions
     from quorumlog.client.admin.quotas import ClientsInfo, ConnectedClient, QuotaInfo
     from quorumlog.client.blocking.client import Client
-    from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
-    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer, SyncGroupTransaction
-    from quorumlog.client.blocking.producer import SyncProducer, SyncSubmittedRun
-    from quorumlog.client.blocking.queue import SyncJob, SyncQueue
+    from quorumlog.client.blocking.consumer import Consumer, MultiTopicConsumer
+    from quorumlog.client.blocking.group_consumer import GroupConsumer, GroupTransaction
+    from quorumlog.client.blocking.producer import Producer, SubmittedRun
+    from quorumlog.client.blocking.queue import Job, Queue
     from quorumlog.client.blocking.topic_store import TopicEventStore
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
-    from quorumlog.client.consuming.consumer import Consumer
-    from quorumlog.client.consuming.consumer import Consumer as AsyncConsumer
-    from quorumlog.client.consuming.multi_topic import MultiTopicConsumer as AsyncMultiTopicConsumer
+    from quorumlog.client.consuming.consumer import AsyncConsumer
+    from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
     from quorumlog.client.events.topic_store import AsyncTopicEventStore
-    from quorumlog.client.groups.admin import Group as AsyncGroup
-    from quorumlog.client.groups.admin import SyncGroup
-    from quorumlog.client.groups.consumer import GroupConsumer
-    from quorumlog.client.groups.consumer import GroupConsumer as AsyncGroupConsumer
-    from quorumlog.client.groups.consumer import GroupTransaction as AsyncGroupTransaction
-    from quorumlog.client.groups.jobs import Job, Reject
-    from quorumlog.client.groups.jobs import Job as AsyncJob
+    from quorumlog.client.groups.admin import AsyncGroup, Group
+    from quorumlog.client.groups.consumer import AsyncGroupConsumer, AsyncGroupTransaction
+    from quorumlog.client.groups.jobs import AsyncJob, Reject
     from quorumlog.client.groups.models import (
         DeadLetter,
         GroupInfo,
@@ -177,8 +171,7 @@ if TYPE_CHECKING:
         StuckRecord,
         TopicPartition,
     )
-    from quorumlog.client.groups.queue import Queue
-    from quorumlog.client.groups.queue import Queue as AsyncQueue
+    from quorumlog.client.groups.queue import AsyncQueue
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.client.models import (
         ConsumedRecord,
@@ -193,8 +186,7 @@ if TYPE_CHECKING:
         TopicInfo,
     )
     from quorumlog.client.producing.deduplication import AppendedOnce
-    from quorumlog.client.producing.producer import Producer, SubmittedRun
-    from quorumlog.client.producing.producer import Producer as AsyncProducer
+    from quorumlog.client.producing.producer import AsyncProducer, AsyncSubmittedRun
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
     from quorumlog.embedded import EmbeddedLog, open
@@ -222,7 +214,7 @@ if TYPE_CHECKING:
     from quorumlog.protocol.topic_config import TopicConfig
     from quorumlog.replicated.config import ReplicatedConfig
     from quorumlog.replicated.in_memory import InMemoryGroup
-    from quorumlog.replicated.machine import Command, Group, Machine
+    from quorumlog.replicated.machine import Command, Machine, MachineGroup
     from quorumlog.replicated.replicated import Replicated
     from quorumlog.server.node.config import NodeConfig
     from quorumlog.server.node.node import Node
@@ -238,11 +230,10 @@ import_module("quorumlog._base.runtime.program_end")
 if not TYPE_CHECKING:  # so that editors and type checkers report a misspelled name
 
     def __getattr__(name: str) -> Any:
-        """Import a name of ``_LAZY``, which has its ``module``, or ``module:name`` if renamed."""
-        module, _, name_in_module = _LAZY.get(name, "").partition(":")
-        if not module:
+        """Import a name from the module that ``_LAZY`` has for it."""
+        if name not in _LAZY:
             raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
-        value = getattr(import_module(module), name_in_module or name)
+        value = getattr(import_module(_LAZY[name]), name)
         globals()[name] = value  # so Python does not call this function for the name again
         return value
 
@@ -274,6 +265,7 @@ __all__ = [
     "AsyncPermissions",
     "AsyncProducer",
     "AsyncQueue",
+    "AsyncSubmittedRun",
     "AsyncTopicEventStore",
     "BalanceInfo",
     "CheckpointMove",
@@ -319,6 +311,7 @@ __all__ = [
     "GroupInfo",
     "GroupMember",
     "GroupPartition",
+    "GroupTransaction",
     "HistoryLost",
     "Identity",
     "IdentityError",
@@ -344,8 +337,10 @@ __all__ = [
     "LogLocked",
     "LogRead",
     "Machine",
+    "MachineGroup",
     "MaintenanceReport",
     "MoveInfo",
+    "MultiTopicConsumer",
     "Node",
     "NodeBackup",
     "NodeConfig",
@@ -365,6 +360,7 @@ __all__ = [
     "PartitionInfo",
     "PartitionOutOfRange",
     "PermissionDenied",
+    "Permissions",
     "PermissionsInfo",
     "ProblemInfo",
     "Producer",
@@ -413,16 +409,6 @@ __all__ = [
     "StuckRecord",
     "SubjectRule",
     "SubmittedRun",
-    "SyncConsumer",
-    "SyncGroup",
-    "SyncGroupConsumer",
-    "SyncGroupTransaction",
-    "SyncJob",
-    "SyncMultiTopicConsumer",
-    "SyncPermissions",
-    "SyncProducer",
-    "SyncQueue",
-    "SyncSubmittedRun",
     "TableFull",
     "TimedOut",
     "Tls",
@@ -474,18 +460,19 @@ _LAZY = {
     "JSON": "quorumlog.codec",
     "AppendedOnce": "quorumlog.client.producing.deduplication",
     "AsyncClient": "quorumlog.client.client",
-    "AsyncConsumer": "quorumlog.client.consuming.consumer:Consumer",
+    "AsyncConsumer": "quorumlog.client.consuming.consumer",
     "AsyncEventStore": "quorumlog.eventstore.aio",
-    "AsyncGroup": "quorumlog.client.groups.admin:Group",
-    "AsyncGroupConsumer": "quorumlog.client.groups.consumer:GroupConsumer",
-    "AsyncGroupTransaction": "quorumlog.client.groups.consumer:GroupTransaction",
-    "AsyncJob": "quorumlog.client.groups.jobs:Job",
+    "AsyncGroup": "quorumlog.client.groups.admin",
+    "AsyncGroupConsumer": "quorumlog.client.groups.consumer",
+    "AsyncGroupTransaction": "quorumlog.client.groups.consumer",
+    "AsyncJob": "quorumlog.client.groups.jobs",
     "AsyncLog": "quorumlog.embedded.aio",
     "AsyncLogRead": "quorumlog.embedded.log_read",
-    "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic:MultiTopicConsumer",
-    "AsyncPermissions": "quorumlog.client.admin.permissions:Permissions",
-    "AsyncProducer": "quorumlog.client.producing.producer:Producer",
-    "AsyncQueue": "quorumlog.client.groups.queue:Queue",
+    "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic",
+    "AsyncPermissions": "quorumlog.client.admin.permissions",
+    "AsyncProducer": "quorumlog.client.producing.producer",
+    "AsyncQueue": "quorumlog.client.groups.queue",
+    "AsyncSubmittedRun": "quorumlog.client.producing.producer",
     "AsyncTopicEventStore": "quorumlog.client.events.topic_store",
     "BalanceInfo": "quorumlog.client.admin.models",
     "Client": "quorumlog.client.blocking.client",
@@ -501,7 +488,7 @@ _LAZY = {
     "ConnectedClient": "quorumlog.client.admin.quotas",
     "ConsumedBatch": "quorumlog.client.consuming.consumed",
     "ConsumedRecord": "quorumlog.client.models",
-    "Consumer": "quorumlog.client.consuming.consumer",
+    "Consumer": "quorumlog.client.blocking.consumer",
     "CopiedLog": "quorumlog.log.backup.log_copy",
     "DeadLetter": "quorumlog.client.groups.models",
     "Decision": "quorumlog._shared.permissions.answers",
@@ -510,24 +497,27 @@ _LAZY = {
     "Finding": "quorumlog.log.inspection.damage",
     "Flaw": "quorumlog.log.inspection.damage",
     "GossipMemberInfo": "quorumlog.client.admin.models",
-    "Group": "quorumlog.replicated.machine",
-    "GroupConsumer": "quorumlog.client.groups.consumer",
+    "Group": "quorumlog.client.groups.admin",
+    "GroupConsumer": "quorumlog.client.blocking.group_consumer",
     "GroupInfo": "quorumlog.client.groups.models",
     "GroupMember": "quorumlog.client.groups.models",
     "GroupPartition": "quorumlog.client.groups.models",
+    "GroupTransaction": "quorumlog.client.blocking.group_consumer",
     "Identity": "quorumlog._shared.permissions.answers",
     "ImportedLogs": "quorumlog.backups.log_import",
     "ImportedTopic": "quorumlog.backups.log_import",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
-    "Job": "quorumlog.client.groups.jobs",
+    "Job": "quorumlog.client.blocking.queue",
     "KeyRing": "quorumlog.log.segments.key_ring",
     "KeyState": "quorumlog.types",
     "LeftOut": "quorumlog.log.backup.left_out",
     "LogFollower": "quorumlog.embedded.following",
     "LogRead": "quorumlog.embedded.log_read",
     "Machine": "quorumlog.replicated.machine",
+    "MachineGroup": "quorumlog.replicated.machine",
     "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
     "MoveInfo": "quorumlog.client.admin.models",
+    "MultiTopicConsumer": "quorumlog.client.blocking.consumer",
     "Node": "quorumlog.server.node.node",
     "NodeBackup": "quorumlog.backups.copying",
     "NodeConfig": "quorumlog.server.node.config",
@@ -535,10 +525,11 @@ _LAZY = {
     "OffsetRange": "quorumlog.client.models",
     "OpenTransactionInfo": "quorumlog.client.models",
     "PartitionInfo": "quorumlog.client.models",
+    "Permissions": "quorumlog.client.admin.permissions",
     "PermissionsInfo": "quorumlog._shared.permissions.answers",
     "ProblemInfo": "quorumlog.client.admin.models",
-    "Producer": "quorumlog.client.producing.producer",
-    "Queue": "quorumlog.client.groups.queue",
+    "Producer": "quorumlog.client.blocking.producer",
+    "Queue": "quorumlog.client.blocking.queue",
     "QuotaInfo": "quorumlog.client.admin.quotas",
     "RatesInfo": "quorumlog.client.models",
     "RecordMetadata": "quorumlog.client.models",
@@ -561,17 +552,7 @@ _LAZY = {
     "StopInfo": "quorumlog.client.admin.models",
     "StuckRecord": "quorumlog.client.groups.models",
     "SubjectRule": "quorumlog._shared.permissions.subjects",
-    "SubmittedRun": "quorumlog.client.producing.producer",
-    "SyncConsumer": "quorumlog.client.blocking.consumer",
-    "SyncGroup": "quorumlog.client.groups.admin",
-    "SyncGroupConsumer": "quorumlog.client.blocking.group_consumer",
-    "SyncGroupTransaction": "quorumlog.client.blocking.group_consumer",
-    "SyncJob": "quorumlog.client.blocking.queue",
-    "SyncMultiTopicConsumer": "quorumlog.client.blocking.consumer",
-    "SyncPermissions": "quorumlog.client.admin.permissions",
-    "SyncProducer": "quorumlog.client.blocking.producer",
-    "SyncQueue": "quorumlog.client.blocking.queue",
-    "SyncSubmittedRun": "quorumlog.client.blocking.producer",
+    "SubmittedRun": "quorumlog.client.blocking.producer",
     "Tls": "quorumlog._shared.net.tls.settings",
     "Token": "quorumlog._shared.permissions.tokens",
     "TopicConfig": "quorumlog.protocol.topic_config",

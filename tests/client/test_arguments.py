@@ -10,7 +10,7 @@ import pytest
 
 import quorumlog
 from quorumlog import JSON, AsyncClient, Client, RecordData
-from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import Start
 from support.hooked_cluster import HookedCluster, client_of, fill
@@ -34,7 +34,7 @@ METHODS = [
 
 
 async def done(called: Any) -> None:
-    if isinstance(called, Consumer):
+    if isinstance(called, AsyncConsumer):
         await called.open()  # checks `start`
     elif inspect.isawaitable(called):
         await called

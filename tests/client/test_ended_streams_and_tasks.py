@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.api.reading.tail_stream import TailStream
-from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.groups import joining
@@ -72,7 +72,7 @@ async def assert_raises_the_bug(consumer, logged):
     ("kind", "owner", "name"),
     [
         ("standalone", PartitionReader, "_catch_up"),
-        ("standalone", Consumer, "_watch_topic"),
+        ("standalone", AsyncConsumer, "_watch_topic"),
         ("topics", PartitionReader, "_catch_up"),
         ("topics", TopicFinder, "watch"),
         ("group", PartitionReader, "_catch_up"),
@@ -97,7 +97,7 @@ async def test_a_consumer_raises_if_a_bug_keeps_it_from_a_new_partition(
 ):
     await client.create_topic("in")
     async with client.consumer("in") as consumer:
-        logged = break_function(monkeypatch, Consumer, "_first_offsets")
+        logged = break_function(monkeypatch, AsyncConsumer, "_first_offsets")
         await client.alter_topic("in", partitions=2)
         await assert_raises_the_bug(consumer, logged)
 

@@ -503,12 +503,12 @@ _MODULES = ("", ".coordination", ".discovery", ".eventstore", ".outbox", ".proje
 
 _RESULTS = """AsyncElection AsyncHeldLock AsyncLeadership AsyncLease AsyncLock AsyncLog
 AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing LogFollower Member
-Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
+Progress Job Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
 CopiedLog Finding GroupInfo GroupMember GroupPartition Identity LeftOut MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
 OpenTransactionInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
+MultiTopicConsumer SubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
 ConnectedClient QuotaInfo RatesInfo LoadedQuery StuckRecord"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = "EncodedRecords.add Group.propose Group.read KeyRing.random_bytes Resolver.addresses"

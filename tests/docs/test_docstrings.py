@@ -18,7 +18,7 @@ READS = ("load", "read", "read_all", "aggregates")
 @pytest.mark.parametrize(
     ("classes", "rivals"),
     [
-        (("SyncProducer", "AsyncProducer"), SENDS),
+        (("Producer", "AsyncProducer"), SENDS),
         (("Client", "AsyncClient"), WRITES),
         (("EmbeddedLog", "AsyncLog"), APPENDS),
         (("EventStore", "AsyncEventStore"), READS),
@@ -36,7 +36,7 @@ def test_the_calls_that_docstrings_recommend_exist():
     owners = {
         "client": quorumlog.Client,
         "log": quorumlog.EmbeddedLog,
-        "producer": quorumlog.SyncProducer,
+        "producer": quorumlog.Producer,
         "store": quorumlog.TopicEventStore,
     }
     text = " ".join(value.__doc__ or "" for value in exported().values())

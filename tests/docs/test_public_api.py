@@ -18,9 +18,7 @@ CLASSES = {value for value in EXPORTED.values() if isinstance(value, type)}
 
 ONLY_AWAITED = {"Granting", "MemoryClient", "Opening", "OpeningStore"}
 """Programs use these only with ``await`` or ``with``."""
-SHORT_NAMES = {"Consumer", "GroupConsumer", "Job", "Producer", "Queue"}
-"""The names that classes for asyncio had in release 0.2."""
-ONLY_FOR_ASYNCIO = {"Group", "InMemoryGroup", "Node", "Replicated"}
+ONLY_FOR_ASYNCIO = {"InMemoryGroup", "MachineGroup", "Node", "Replicated"}
 
 
 def own_bases(kind):
@@ -104,9 +102,8 @@ def test_a_new_public_member_is_described():
 def test_the_names_of_classes_for_asyncio_begin_with_async():
     for path, kind in EXPORTED.items():
         name = path.rpartition(".")[2]
-        if name in SHORT_NAMES:
-            assert kind is getattr(quorumlog, f"Async{name}")
-        elif isinstance(kind, type) and name not in ONLY_FOR_ASYNCIO:
+        assert not name.startswith("Sync")
+        if isinstance(kind, type) and name not in ONLY_FOR_ASYNCIO:
             methods = [each for each in members(kind) if not each.endswith("_async")]
             if any(inspect.iscoroutinefunction(getattr(kind, each, None)) for each in methods):
                 assert name.startswith("Async")

@@ -106,7 +106,7 @@ store.decide((count, state), close, "moved")  # wrong
 store.decide((state, count), close)  # wrong
 store.decide(deposits, Account.deposit, 5)  # wrong
 
-def mail(job: quorumlog.SyncJob[Event[Closed]]) -> None:
+def mail(job: quorumlog.Job[Event[Closed]]) -> None:
     print(job.value.data.amount)  # wrong
 
 store.queue("mail").work(mail)

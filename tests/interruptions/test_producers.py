@@ -13,7 +13,7 @@ import pytest
 import quorumlog
 from quorumlog import JSON, Closed
 from quorumlog.client.producing.engine import ProducerEngine
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from sim.mutant import Mutant
 from support.hooked_cluster import HookedCluster, client_of
@@ -38,7 +38,7 @@ CLOSES = {
 
 
 def leave_block(producer):
-    leave = producer.__aexit__ if isinstance(producer, Producer) else producer.__exit__
+    leave = producer.__aexit__ if isinstance(producer, AsyncProducer) else producer.__exit__
     return leave(SystemExit, SystemExit(1), None)
 
 

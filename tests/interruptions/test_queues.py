@@ -80,7 +80,7 @@ def in_simulation(scenario):
 # -- the synchronous client ----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("get", [next, quorumlog.SyncQueue.get], ids=["next", "get"])
+@pytest.mark.parametrize("get", [next, quorumlog.Queue.get], ids=["next", "get"])
 def test_an_interrupted_get_costs_no_job_and_no_attempt(client, get):
     with new_queue(client) as queue:
         for point in signal_points(sample=SAMPLE):

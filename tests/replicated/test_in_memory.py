@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog import Command, Group, InMemoryGroup
+from quorumlog import Command, InMemoryGroup, MachineGroup
 from quorumlog.errors import Closed, InvalidArgument, OutcomeUnknown, Refused, Unavailable
 from support.replicated_group import Ledger
 
@@ -21,7 +21,7 @@ async def test_commands_are_applied_refused_and_deduplicated() -> None:
 
 async def test_a_lost_response_is_recovered_with_the_same_request_id() -> None:
     ledger = Ledger()
-    group: Group = (memory := InMemoryGroup(ledger))
+    group: MachineGroup = (memory := InMemoryGroup(ledger))
     memory.lose_next_answer()
     with pytest.raises(OutcomeUnknown):
         await group.propose(b"one", request_id="r")

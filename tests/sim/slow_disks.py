@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.errors import OutcomeUnknown, TopicExists
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop
@@ -128,7 +128,7 @@ class SlowDisks:
             else:
                 return
 
-    async def _fill(self, producer: Producer, partition: int, written: list[int]) -> None:
+    async def _fill(self, producer: AsyncProducer, partition: int, written: list[int]) -> None:
         while True:
             value = f"patient-{partition}/{written[partition]}".encode()
             metadata = await producer.send(value, partition=partition)

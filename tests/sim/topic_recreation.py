@@ -8,10 +8,10 @@ from functools import partial
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.producing.partitioner import partition_of_key
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.errors import (
     NotFound,
@@ -185,7 +185,7 @@ class TopicRecreation:
             await producer.close()
 
     async def _send(
-        self, producer: Producer, keys: Sequence[bytes], values: Sequence[bytes]
+        self, producer: AsyncProducer, keys: Sequence[bytes], values: Sequence[bytes]
     ) -> list[Place | None]:
         """Send records. Returns the place of each, or None if it failed."""
         places: list[Place | None] = []
@@ -227,7 +227,7 @@ class TopicRecreation:
                 finally:
                     await consumer.close()
 
-    async def _read_one_topic(self, consumer: Consumer, rng: random.Random) -> bool:
+    async def _read_one_topic(self, consumer: AsyncConsumer, rng: random.Random) -> bool:
         """Read for a random time, or to the end after the faults have ended.
 
         Returns:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import (
     OffsetOutOfRange,
@@ -222,7 +222,7 @@ class Workload:
                 self.skipped += start - position
                 self._positions[name, partition] = start
 
-    async def _read_some(self, name: str, consumer: Consumer, rng: random.Random) -> None:
+    async def _read_some(self, name: str, consumer: AsyncConsumer, rng: random.Random) -> None:
         count = rng.randint(1, 40)
         async with asyncio.timeout(rng.uniform(0.5, 4.0)):
             async for record in consumer:

@@ -9,7 +9,7 @@ from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import SpanProcessor, TracerProvider, sampling
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
-from quorumlog import ConfigError, InvalidArgument, Producer, tracing
+from quorumlog import AsyncProducer, ConfigError, InvalidArgument, tracing
 from support.spans import Spans
 
 pytestmark = pytest.mark.usefixtures("spans")
@@ -42,7 +42,7 @@ def test_without_tracing_there_are_no_spans_and_no_headers(spans, client, async_
     with spans.start("request"):
         assert use_everything(client, topic) == [{}] * 4
     assert [span.name for span in spans.ended()] == ["request"]
-    assert type(async_client.producer(topic)) is Producer
+    assert type(async_client.producer(topic)) is AsyncProducer
 
 
 @pytest.mark.long

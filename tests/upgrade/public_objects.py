@@ -32,7 +32,7 @@ _FURTHER_PACKAGES = ("quorumlog.backups", "quorumlog.discovery")
 """They are public only as far as their guides describe them."""
 _ALSO_RETURNED = {
     "quorumlog.log.cleaning.compaction": ("CompactionReport",),
-    "quorumlog.client.admin.permissions": ("Permissions", "SyncPermissions"),
+    "quorumlog.client.admin.permissions": ("Permissions",),
     "quorumlog.client.permissions": ("Permissions", "SyncPermissions"),  # up to release 0.3
 }
 """No annotation leads to these classes while a program runs."""

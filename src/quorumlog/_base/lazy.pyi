@@ -12,26 +12,26 @@ from sqlalchemy.orm import Session, scoped_session
 from quorumlog._shared.net.tls.settings import Tls
 from quorumlog._shared.permissions.answers import Decision, Identity
 from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
-from quorumlog.client.admin.permissions import Permissions, SyncPermissions
+from quorumlog.client.admin.permissions import AsyncPermissions, Permissions
 from quorumlog.client.blocking.client import Client
-from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
-from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
-from quorumlog.client.blocking.producer import SyncProducer
-from quorumlog.client.blocking.queue import SyncQueue
+from quorumlog.client.blocking.consumer import Consumer, MultiTopicConsumer
+from quorumlog.client.blocking.group_consumer import GroupConsumer
+from quorumlog.client.blocking.producer import Producer
+from quorumlog.client.blocking.queue import Queue
 from quorumlog.client.blocking.topic_store import TopicEventStore
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
+from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.events.topic_store import AsyncTopicEventStore
-from quorumlog.client.groups.admin import Group, Kind, SyncGroup
-from quorumlog.client.groups.consumer import Callback, GroupConsumer
+from quorumlog.client.groups.admin import AsyncGroup, Group, Kind
+from quorumlog.client.groups.consumer import AsyncGroupConsumer, Callback
 from quorumlog.client.groups.models import TopicPartition
-from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.producing.deduplication import AppendedOnce
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.locks import Election, Lock
@@ -63,9 +63,16 @@ __all__ = [
     "AsyncAggregates",
     "AsyncClient",
     "AsyncConnection",
+    "AsyncConsumer",
     "AsyncElection",
     "AsyncEngine",
+    "AsyncGroup",
+    "AsyncGroupConsumer",
     "AsyncLock",
+    "AsyncMultiTopicConsumer",
+    "AsyncPermissions",
+    "AsyncProducer",
+    "AsyncQueue",
     "AsyncSession",
     "AsyncSubscription",
     "AsyncTable",
@@ -118,13 +125,6 @@ __all__ = [
     "StopInfo",
     "SubjectKeys",
     "Subscription",
-    "SyncConsumer",
-    "SyncGroup",
-    "SyncGroupConsumer",
-    "SyncMultiTopicConsumer",
-    "SyncPermissions",
-    "SyncProducer",
-    "SyncQueue",
     "Table",
     "Tls",
     "TopicEventStore",

@@ -157,7 +157,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             renewer = Renewer(nodes, tls, secret, store)
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
-        self._consumers: dict[lazy.Consumer[Any] | lazy.MultiTopicConsumer[Any], None] = {}
+        self._consumers: dict[
+            lazy.AsyncConsumer[Any] | lazy.AsyncMultiTopicConsumer[Any], None
+        ] = {}
         self._dead_letter_finders: dict[str, DeadLetterFinder] = {}
 
     def __await__(self) -> Generator[Any, None, "AsyncClient"]:
@@ -256,11 +258,11 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             self._connector.release()
 
     @part
-    def permissions(self) -> "lazy.Permissions":
+    def permissions(self) -> "lazy.AsyncPermissions":
         """The tokens and rules of the cluster."""
-        from quorumlog.client.admin.permissions import Permissions
+        from quorumlog.client.admin.permissions import AsyncPermissions
 
-        return Permissions(self._nodes, self._request_timeout_s)
+        return AsyncPermissions(self._nodes, self._request_timeout_s)
 
     async def scavenge_topic(self, name: str, *, timeout_s: float | None = None) -> None:
         """Remove the deleted and truncated streams of an event store now, and return when they have
@@ -306,7 +308,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str | None = None,
-    ) -> "lazy.Producer[V]":
+    ) -> "lazy.AsyncProducer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
         Keep it for many records, and close it at the end. Only a write with a condition needs
@@ -333,9 +335,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             CodecUnavailable: the library for ``compression`` is not installed.
         """
         from quorumlog.client.producing.options import ProducerOptions
-        from quorumlog.client.producing.producer import Producer
+        from quorumlog.client.producing.producer import AsyncProducer
 
-        producer = Producer(
+        producer = AsyncProducer(
             topic,
             self._sender_services,
             ProducerOptions(
@@ -603,7 +605,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.Consumer[V]": ...
+    ) -> "lazy.AsyncConsumer[V]": ...
 
     @overload
     def consumer(
@@ -619,7 +621,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.GroupConsumer[V]": ...
+    ) -> "lazy.AsyncGroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -642,7 +644,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.Consumer[V] | lazy.GroupConsumer[V]":
+    ) -> "lazy.AsyncConsumer[V] | lazy.AsyncGroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Begin with this method. Pass ``group`` for a service, whose processes share the partitions
@@ -735,7 +737,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.GroupConsumer[V]":
+    ) -> "lazy.AsyncGroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Prefer ``consumer(topic, group=...)``, unless you need callbacks, ``ttl_s`` or ``instance``.
@@ -763,7 +765,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
         from quorumlog.client.consuming.reader import ReaderOptions
-        from quorumlog.client.groups.consumer import Callbacks, GroupConsumer
+        from quorumlog.client.groups.consumer import AsyncGroupConsumer, Callbacks
         from quorumlog.client.groups.joining import checked_name, checked_topics, checked_ttl
         from quorumlog.client.groups.member import Member, MemberOptions
         from quorumlog.protocol.job_headers import delay_ms
@@ -794,7 +796,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             topic=topics if isinstance(topics, str) and not topics.endswith("*") else "",
         )
         member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
-        return GroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
+        return AsyncGroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
 
     def queue(
         self,
@@ -806,7 +808,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.Queue[V]":
+    ) -> "lazy.AsyncQueue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
@@ -823,7 +825,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
         from quorumlog.client.groups.joining import checked_name, checked_ttl
-        from quorumlog.client.groups.queue import Queue, QueueOptions
+        from quorumlog.client.groups.queue import AsyncQueue, QueueOptions
         from quorumlog.protocol.group_keys import QueueSettings
         from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
 
@@ -832,14 +834,14 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             checks.number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered
         )
         options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
-        return Queue(self._groups, topic, checked_name("group", group), options)
+        return AsyncQueue(self._groups, topic, checked_name("group", group), options)
 
-    def group(self, name: str) -> "lazy.Group":
+    def group(self, name: str) -> "lazy.AsyncGroup":
         """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
         use ``consumer(group=...)`` or ``queue``."""
-        from quorumlog.client.groups.admin import Group
+        from quorumlog.client.groups.admin import AsyncGroup
 
-        return Group(self._groups, checks.text("group", name))
+        return AsyncGroup(self._groups, checks.text("group", name))
 
     async def list_groups(self) -> "dict[str, lazy.Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
@@ -866,7 +868,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.MultiTopicConsumer[V]": ...
+    ) -> "lazy.AsyncMultiTopicConsumer[V]": ...
 
     @overload
     def multi_topic_consumer(
@@ -882,7 +884,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.GroupConsumer[V]": ...
+    ) -> "lazy.AsyncGroupConsumer[V]": ...
 
     def multi_topic_consumer(
         self,
@@ -903,7 +905,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.MultiTopicConsumer[V] | lazy.GroupConsumer[V]":
+    ) -> "lazy.AsyncMultiTopicConsumer[V] | lazy.AsyncGroupConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         Choose it if one loop or handler serves them all. For one topic, use ``consumer``.
@@ -915,7 +917,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         The other arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
-        from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+        from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
         from quorumlog.client.consuming.topic_finder import TopicFinder
         from quorumlog.log.filtering.read_filter import ReadFilter
 
@@ -953,7 +955,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             auto_commit_s=auto_commit_s,
         )
         calls = self._reader_services.leader_calls
-        consumer = MultiTopicConsumer(
+        consumer = AsyncMultiTopicConsumer(
             TopicFinder(topics, self.list_topics, calls, self._request_timeout_s),
             start,
             options,
@@ -965,7 +967,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self._consumers[consumer] = None
         return consumer
 
-    async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
+    async def _dead_letter_producer(self, topic: str) -> "lazy.AsyncProducer[bytes]":
         from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
         try:  # first, because the caller may lack the permission to create topics
@@ -981,7 +983,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                     f"topic {topic!r} is compacted, so it would keep only the last dead letter of "
                     "each key: choose another `dead_letter_topic`"
                 )
-        producer: lazy.Producer[bytes] = self.producer(topic)
+        producer: lazy.AsyncProducer[bytes] = self.producer(topic)
         producer._engine.allow_records_of(MAX_DELIVERY_BYTES)
         return producer
 
@@ -992,10 +994,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start | Mapping[int, Start],
         options: "ConsumerOptions[V]",
         wakeup: "Wakeup",
-    ) -> "lazy.Consumer[V]":
-        from quorumlog.client.consuming.consumer import Consumer
+    ) -> "lazy.AsyncConsumer[V]":
+        from quorumlog.client.consuming.consumer import AsyncConsumer
 
-        consumer = Consumer(
+        consumer = AsyncConsumer(
             topic,
             partitions,
             start,

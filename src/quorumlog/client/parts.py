@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from quorumlog.client.producing.accumulator import ProducerIdentity
     from quorumlog.client.producing.conditional import ConditionalAppends
     from quorumlog.client.producing.partition_sender import SenderServices
-    from quorumlog.client.producing.producer import Producer
+    from quorumlog.client.producing.producer import AsyncProducer
     from quorumlog.client.renewer import Renewer
     from quorumlog.client.tables import TableCalls
 
@@ -181,7 +181,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         )
 
     @abstractmethod
-    async def _dead_letter_producer(self, topic: str) -> "Producer[bytes]":
+    async def _dead_letter_producer(self, topic: str) -> "AsyncProducer[bytes]":
         """Return a producer for ``topic``, which this creates unless it exists."""
 
     @part

@@ -80,7 +80,7 @@ class LogRead(chain[Record[V]]):
     def to_arrow(self, *, json: bool = False, schema: Any = None) -> "lazy.RecordBatchReader":
         """Return all records of this read as an Arrow stream, however far the iterator has come.
 
-        Arguments and columns are those of ``SyncConsumer.to_arrow``, without ``partition``.
+        Arguments and columns are those of ``Consumer.to_arrow``, without ``partition``.
 
         Raises:
             InvalidArgument: the read has ``follow`` or ``reverse``.

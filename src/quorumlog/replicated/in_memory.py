@@ -56,7 +56,7 @@ class InMemoryGroup:
         forward: bool = True,
     ) -> bytes:
         """Apply ``command`` and return its result, as
-        :meth:`quorumlog.replicated.machine.Group.propose` does."""
+        :meth:`quorumlog.replicated.machine.MachineGroup.propose` does."""
         self._check()
         if request_id is None:
             self._generated_ids += 1
@@ -74,8 +74,7 @@ class InMemoryGroup:
         return outcome.result()
 
     async def read(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
-        """Check that the group is available, as :meth:`quorumlog.replicated.machine.Group.read`
-        does."""
+        """Check that the group is available, as ``MachineGroup.read`` does."""
         self._check()
 
     # -- simulated failures --------------------------------------------------------------------

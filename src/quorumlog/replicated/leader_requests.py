@@ -57,7 +57,7 @@ class LeaderCalls(Protocol):
 
 
 class LeaderRequests:
-    """Implements the calls of :class:`~quorumlog.replicated.machine.Group`."""
+    """Implements the calls of :class:`~quorumlog.replicated.machine.MachineGroup`."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class LeaderRequests:
         timeout_s: float = DEFAULT_TIMEOUT_S,
         forward: bool = True,
     ) -> bytes:
-        """Implement :meth:`quorumlog.replicated.machine.Group.propose`."""
+        """Implement :meth:`quorumlog.replicated.machine.MachineGroup.propose`."""
         attempts = _Attempts(asyncio.get_running_loop().time() + timeout_s)
         request_id = self._new_id() if request_id is None else request_id
         proposal = UserCommand.of(request_id, self._machine.index, command)
@@ -126,7 +126,7 @@ class LeaderRequests:
             proposal = replace(proposal, since_index=outcome.index)
 
     async def read(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
-        """Implement :meth:`quorumlog.replicated.machine.Group.read`."""
+        """Implement :meth:`quorumlog.replicated.machine.MachineGroup.read`."""
         attempts = _Attempts(asyncio.get_running_loop().time() + timeout_s)
         try:
             await attempts.until_done(self._read_once)

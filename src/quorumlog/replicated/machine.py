@@ -1,5 +1,5 @@
 """The interfaces of a replicated state machine: ``Machine``, which a program implements, and
-``Group``, which it uses."""
+``MachineGroup``, which it uses."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -73,9 +73,9 @@ class Machine(Protocol):
 DEFAULT_TIMEOUT_S: Final = 10.0
 
 
-class Group(Protocol):
+class MachineGroup(Protocol):
     """The calls of a replicated state machine, for type annotations. This is not a consumer group:
-    ``client.group`` returns a ``SyncGroup`` or an ``AsyncGroup``.
+    ``client.group`` returns a ``Group`` or an ``AsyncGroup``.
 
     :class:`~quorumlog.replicated.replicated.Replicated` implements them, and for tests
     :class:`~quorumlog.replicated.in_memory.InMemoryGroup`.

@@ -113,7 +113,7 @@ def case(request, clients):
 only_groups = pytest.mark.parametrize("case", ["group"], indirect=True)
 
 
-@pytest.mark.parametrize("prefix", ["Async", "Sync"])
+@pytest.mark.parametrize("prefix", ["Async", ""])
 def test_all_kinds_have_the_same_methods_with_the_same_parameters(prefix):
     def members(kind):
         found = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}

@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.errors import OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from support.hooked_cluster import HookedCluster
 from support.thorough import times
@@ -75,7 +75,7 @@ def heal(cluster: HookedCluster, rng: random.Random) -> None:
 
 
 async def produce(
-    producer: Producer, rng: random.Random, count: int, partitions: int
+    producer: AsyncProducer, rng: random.Random, count: int, partitions: int
 ) -> dict[bytes, QuorumlogError | None]:
     """Send ``count`` records. Returns the outcome of each."""
     pending = []

@@ -5,21 +5,21 @@ import asyncio
 from quorumlog.api.writing.produce_request import UNCOUNTED_BYTES
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.producing.link import WINDOW_MESSAGE_BYTES
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.errors import Overloaded
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
-async def producers_of(client: AsyncClient, count: int) -> list[Producer]:
+async def producers_of(client: AsyncClient, count: int) -> list[AsyncProducer]:
     """Producers that have found their leader, with a link that knows what the node supports."""
     producers = [client.producer("t") for _ in range(count)]
     await send_together(producers, b"first")
     return producers
 
 
-async def send_together(producers: list[Producer], value: bytes) -> list[int]:
+async def send_together(producers: list[AsyncProducer], value: bytes) -> list[int]:
     """Send one record with each producer in the same turn of the event loop. Returns their
     offsets."""
     sent = await asyncio.gather(*(producer.send(value) for producer in producers))

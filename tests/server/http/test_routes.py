@@ -15,7 +15,14 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from quorumlog import AsyncClient, InvalidArgument, NotLeader, OutcomeUnknown, Producer, RecordData
+from quorumlog import (
+    AsyncClient,
+    AsyncProducer,
+    InvalidArgument,
+    NotLeader,
+    OutcomeUnknown,
+    RecordData,
+)
 from quorumlog._base.runtime.scheduler import Scheduler
 from quorumlog._shared.net.http_server.connection import Connection
 from quorumlog.cli.main import run
@@ -224,8 +231,8 @@ async def test_records_with_many_headers_are_encoded_in_small_steps(api, topic, 
         steps.append(sum(len(each.headers) for each in records))
         return submit_runs(self, records, **options)
 
-    steps, submit_runs = [], Producer._submit_runs
-    monkeypatch.setattr(Producer, "_submit_runs", counted)
+    steps, submit_runs = [], AsyncProducer._submit_runs
+    monkeypatch.setattr(AsyncProducer, "_submit_runs", counted)
     headers = "".join(f"&header={number}:" for number in range(99))
     await api(f"POST /topics/{topic}/records?lines{headers}", b"\n" * 50)
     assert (sum(steps), max(steps) <= 1000) == (99 * 50, True)

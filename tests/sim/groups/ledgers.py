@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from quorumlog._shared.tables.rows import StoredRow
-from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.client.groups.jobs import Job
+from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.groups.jobs import AsyncJob
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.pending_jobs import Pending
 from quorumlog.server.groups import queue_state
@@ -60,11 +60,11 @@ class GroupLedger(_MembersLedger):
 
     def __init__(self, check: GroupCheck, history: GroupHistory, now_s: Callable[[], float]):
         super().__init__(check, history, now_s)
-        self._consumers: list[GroupConsumer[bytes]] = []
+        self._consumers: list[AsyncGroupConsumer[bytes]] = []
         self._owners: dict[int, tuple[str, int, int]] = {}
         """By partition: the key, the token and the epoch."""
 
-    def got(self, consumer: GroupConsumer[bytes]) -> None:
+    def got(self, consumer: AsyncGroupConsumer[bytes]) -> None:
         self._consumers.append(consumer)
 
     def _restored(self, found: StoredRow) -> None:
@@ -125,7 +125,7 @@ class QueueLedger(_MembersLedger):
         super().__init__(check, history, now_s)
         self._chunks: dict[str, dict[Place, Pending]] = {}
         self._pending: dict[Place, Pending] = {}
-        self._jobs: dict[Place, Job[bytes]] = {}
+        self._jobs: dict[Place, AsyncJob[bytes]] = {}
         self._deliveries: dict[tuple[int, int], int] = {}
         """The revision that has answered each request, by its token and its sequence."""
 
@@ -141,7 +141,7 @@ class QueueLedger(_MembersLedger):
             self._chunks[key] = states_by_place(key, found.row.value)
             self._pending |= self._chunks[key]
 
-    def got(self, job: Job[bytes]) -> None:
+    def got(self, job: AsyncJob[bytes]) -> None:
         place = job.partition, job.offset
         stored = self._pending.get(place)
         delivery = job._session.lease.id, job.attempt

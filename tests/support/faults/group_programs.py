@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog import AsyncClient
-from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.client.groups.jobs import Job, Reject
-from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.groups.jobs import AsyncJob, Reject
+from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import AssignmentLost, LeaseEnded, QuorumlogError
@@ -70,7 +70,7 @@ class Program(ABC):
     async def linger(self) -> None:
         """Take the time that processing needs."""
 
-    def got(self, held: GroupConsumer[bytes] | Job[bytes]) -> None:  # noqa: B027  # optional
+    def got(self, held: AsyncGroupConsumer[bytes] | AsyncJob[bytes]) -> None:  # noqa: B027  # optional
         """Is called with each new consumer and job."""
 
     async def run(self, client: AsyncClient) -> None:
@@ -97,7 +97,7 @@ class Program(ABC):
             await self.linger()
             self._report_assignment(consumer)
 
-        consumer: GroupConsumer[bytes] = client.group_consumer(
+        consumer: AsyncGroupConsumer[bytes] = client.group_consumer(
             INPUTS,
             self.group,
             auto_commit_s=auto_commit_s,
@@ -125,7 +125,7 @@ class Program(ABC):
                 except QuorumlogError as error:
                     _raise_if_final(error)
 
-    async def _read(self, consumer: GroupConsumer[bytes]) -> list[ConsumedRecord[bytes]]:
+    async def _read(self, consumer: AsyncGroupConsumer[bytes]) -> list[ConsumedRecord[bytes]]:
         records = []
         if self.rng.random() < 0.7:
             records = await consumer.getmany(_WAIT_S, self.rng.choice((1, 3, 100)))
@@ -141,7 +141,7 @@ class Program(ABC):
         return records
 
     def _report_assignment(
-        self, consumer: GroupConsumer[bytes]
+        self, consumer: AsyncGroupConsumer[bytes]
     ) -> tuple[float, dict[int, int], bool]:
         at_s = self.now_s()
         epochs, is_valid = assignment_of(consumer)
@@ -150,7 +150,7 @@ class Program(ABC):
         return at_s, epochs, is_valid
 
     async def _commit(
-        self, consumer: GroupConsumer[bytes], records: Sequence[ConsumedRecord[bytes]]
+        self, consumer: AsyncGroupConsumer[bytes], records: Sequence[ConsumedRecord[bytes]]
     ) -> None:
         if self.group == COPIERS:
             transaction = consumer.transaction(records)
@@ -172,7 +172,7 @@ class Program(ABC):
     # -- queues --------------------------------------------------------------------------------
 
     async def _work(self, client: AsyncClient) -> None:
-        queue: Queue[bytes] = client.queue(
+        queue: AsyncQueue[bytes] = client.queue(
             INPUTS,
             self.group,
             max_attempts=MAX_ATTEMPTS,
@@ -187,7 +187,7 @@ class Program(ABC):
                     job = await queue.get(_WAIT_S)
                     await self._settle(job, await self._carry_out(job))
 
-    async def _run_handlers(self, queue: Queue[bytes]) -> None:
+    async def _run_handlers(self, queue: AsyncQueue[bytes]) -> None:
         stop = asyncio.Event()
         concurrency, grace_s = self.rng.choice((1, 2, 5)), self.rng.choice((0.0, 1.0))
         working = asyncio.create_task(
@@ -204,7 +204,7 @@ class Program(ABC):
         stop.set()
         await working
 
-    async def _handle(self, job: Job[bytes]) -> None:
+    async def _handle(self, job: AsyncJob[bytes]) -> None:
         try:
             outcome = await self._carry_out(job)
             if self.rng.random() < 0.5:
@@ -222,7 +222,7 @@ class Program(ABC):
         if outcome != "accept":
             raise Reject("as planned") if outcome == "reject" else RuntimeError("as planned")
 
-    async def _carry_out(self, job: Job[bytes]) -> str:
+    async def _carry_out(self, job: AsyncJob[bytes]) -> str:
         """Returns the outcome."""
         _check_value(job.record)
         self.report("delivered", self.now_s(), job.partition, job.offset, job.attempt)
@@ -234,12 +234,12 @@ class Program(ABC):
         self.report("settling", self.now_s(), job.partition, job.offset, outcome)
         return outcome
 
-    def _report_job(self, job: Job[bytes]) -> None:
+    def _report_job(self, job: AsyncJob[bytes]) -> None:
         at_s, key = self.now_s(), (job.key or b"").decode()
         if job.is_held:
             self.report("holds", at_s, job.partition, job.offset, job.attempt, key)
 
-    async def _settle(self, job: Job[bytes], outcome: str) -> None:
+    async def _settle(self, job: AsyncJob[bytes], outcome: str) -> None:
         sent_s, delay_s = self.now_s(), self.rng.choice((0.0, 0.1, 0.8))
         with suppress(AssignmentLost):
             if outcome == "release":
@@ -254,7 +254,7 @@ def table_of(group: str) -> str:
     return (QUEUE_TABLE if group in QUEUES else GROUP_TABLE) + group
 
 
-def assignment_of(consumer: GroupConsumer[bytes]) -> tuple[dict[int, int], bool]:
+def assignment_of(consumer: AsyncGroupConsumer[bytes]) -> tuple[dict[int, int], bool]:
     """The epoch of each of its partitions, and whether its lease is valid."""
     member = consumer.member
     epochs = {place.partition: owned.epoch for place, owned in member._owned.items()}

@@ -16,7 +16,7 @@ from faststream.exceptions import FeatureNotSupportedException
 from faststream.response import PublishCommand, PublishType, Response
 from faststream.response.response import BatchPublishCommand
 
-from quorumlog import NotFound, Producer, QuorumlogError, RecordData
+from quorumlog import AsyncProducer, NotFound, QuorumlogError, RecordData
 from quorumlog._base.runtime.tasks import gather
 from quorumlog._base.scalars import event_time_in_ms
 from quorumlog.client.models import RecordMetadata
@@ -114,7 +114,7 @@ class QuorumlogProducer:
         self._parser: AsyncCallable = message.parse
         self._decoder: AsyncCallable = message.decode
         self._config = config
-        self._producers: dict[str, Producer] = {}
+        self._producers: dict[str, AsyncProducer] = {}
 
     async def publish(self, cmd: QuorumlogCommand) -> RecordMetadata:
         item = _response(cmd.body)
@@ -179,7 +179,7 @@ class QuorumlogProducer:
         )
         return sent
 
-    async def _producer_of(self, topic: str) -> Producer:
+    async def _producer_of(self, topic: str) -> AsyncProducer:
         connection = self._config.connection
         if topic not in self._producers:
             await connection.hooks.before_use(connection.client, topic)

@@ -20,10 +20,10 @@ from typing import Final
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
 from quorumlog._base.runtime.backoff import delay_after
 from quorumlog._shared.handlers.outputs import current_outputs
-from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
-from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.client.groups.jobs import Job, postponed
-from quorumlog.client.groups.queue import Queue
+from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
+from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.groups.jobs import AsyncJob, postponed
+from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.groups.session import GIVEN_BACK
 
 MAX_RETRY_DELAY_S: Final = 300.0
@@ -103,7 +103,7 @@ class Source(ABC):
 class QueueSource(Source):
     """A work queue. Any number of tasks can get records."""
 
-    def __init__(self, queue: Queue, retry_delay_s: float) -> None:
+    def __init__(self, queue: AsyncQueue, retry_delay_s: float) -> None:
         self._queue = queue
         self._retry_delay_s = retry_delay_s
 
@@ -111,7 +111,7 @@ class QueueSource(Source):
         await self._queue.open()
 
     async def get(self) -> Delivery:
-        return _JobDelivery(await self._queue._take_for_work(Job), self._retry_delay_s)
+        return _JobDelivery(await self._queue._take_for_work(AsyncJob), self._retry_delay_s)
 
     async def close(self) -> None:
         await self._queue.close()
@@ -120,7 +120,7 @@ class QueueSource(Source):
 class _JobDelivery(Delivery):
     """A job of a queue. The cluster stores its outcome, and counts its attempts."""
 
-    def __init__(self, job: Job, retry_delay_s: float) -> None:
+    def __init__(self, job: AsyncJob, retry_delay_s: float) -> None:
         super().__init__(job.record, job.attempt, retry_delay_s)
         self._job = job
 
@@ -153,7 +153,7 @@ class LogSource(Source):
 
     def __init__(
         self,
-        consumer: GroupConsumer | MultiTopicConsumer,
+        consumer: AsyncGroupConsumer | AsyncMultiTopicConsumer,
         retry_delay_s: float,
         commits_each: bool,
     ) -> None:
@@ -202,7 +202,7 @@ class LogSource(Source):
 class GroupSource(LogSource):
     """A member of a group whose records are finished when their handlers end. It uses ``work``."""
 
-    def __init__(self, consumer: GroupConsumer, retry_delay_s: float) -> None:
+    def __init__(self, consumer: AsyncGroupConsumer, retry_delay_s: float) -> None:
         super().__init__(consumer, retry_delay_s, commits_each=False)
 
     async def serve(self, handle: Handle, stop: asyncio.Event) -> None:

@@ -22,7 +22,7 @@ HANDLER: Final = "the handler"
 
 @dataclass(frozen=True, slots=True)
 class WorkOptions:
-    """The arguments of ``Queue.work``, which describes them.
+    """The arguments of ``AsyncQueue.work``, which describes them.
 
     Attributes:
         survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work. The

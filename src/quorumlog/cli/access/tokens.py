@@ -14,7 +14,7 @@ from quorumlog.cli.output import local_time, print_json, print_line, print_table
 
 if TYPE_CHECKING:
     from quorumlog._shared.permissions.tokens import Token
-    from quorumlog.client.admin.permissions import Permissions
+    from quorumlog.client.admin.permissions import AsyncPermissions
     from quorumlog.client.client import AsyncClient
 
 T = TypeVar("T")
@@ -23,7 +23,7 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def change(
-    context: CliContext, work: "Callable[[Permissions], Coroutine[Any, Any, T]]"
+    context: CliContext, work: "Callable[[AsyncPermissions], Coroutine[Any, Any, T]]"
 ) -> tuple[T, dict[str, Any]]:
     """Make a change, and warn of the nodes that have not confirmed it. Returns its result, and
     those nodes for ``--json``."""

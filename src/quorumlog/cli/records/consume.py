@@ -63,9 +63,9 @@ from quorumlog.errors import AssignmentLost, InvalidArgument, OffsetOutOfRange
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
-    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+    from quorumlog.client.blocking.group_consumer import GroupConsumer
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.consuming.consumer import Consumer
+    from quorumlog.client.consuming.consumer import AsyncConsumer
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.types import Start
 
@@ -336,7 +336,7 @@ def _require_parquet() -> None:
 async def _hint_at_event_times(
     client: "AsyncClient",
     topic: str,
-    consumer: "Consumer",
+    consumer: "AsyncConsumer",
     bounds: list[Position | None],
     as_json: bool,
 ) -> None:
@@ -351,7 +351,7 @@ async def _hint_at_event_times(
 
 
 async def _print_in_format(
-    consumer: "Consumer", format: _Format, count: int | None, *, follow: bool, commits: bool
+    consumer: "AsyncConsumer", format: _Format, count: int | None, *, follow: bool, commits: bool
 ) -> None:
     """Open the output for ``format``, and :func:`_print` the records to it."""
     with ExitStack() as cleanup:
@@ -414,7 +414,9 @@ def _marked_on_failure(output: Output) -> Iterator[None]:
         raise
 
 
-async def _print(consumer: "Consumer", output: Output, count: int | None, commits: bool) -> None:
+async def _print(
+    consumer: "AsyncConsumer", output: Output, count: int | None, commits: bool
+) -> None:
     """Print ``count`` records, or all. A commit covers only records that the output has taken.
 
     With ``commits``, it commits the checkpoint every second. The caller commits at the end.
@@ -485,9 +487,7 @@ def _consume_in_group(
             consumer.commit()
 
 
-def _next_records(
-    consumer: "SyncGroupConsumer[bytes | None]", limit: int
-) -> "list[ConsumedRecord]":
+def _next_records(consumer: "GroupConsumer[bytes | None]", limit: int) -> "list[ConsumedRecord]":
     try:
         return consumer.getmany(_GROUP_POLL_S, limit)
     except OffsetOutOfRange as error:
@@ -502,7 +502,7 @@ def _next_records(
 
 
 def _end_check(
-    client: "Client", consumer: "SyncGroupConsumer[bytes | None]", topic: str
+    client: "Client", consumer: "GroupConsumer[bytes | None]", topic: str
 ) -> Callable[[], bool]:
     """Return a function that tells whether the group has reached the present end of the topic.
 

@@ -22,7 +22,7 @@ from quorumlog.log.format.records import encode_record, record_data
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.producing.producer import Producer
+    from quorumlog.client.producing.producer import AsyncProducer
 
 LAST_ANSWERS_S = 2.0
 """After Ctrl-C, the command waits at most this time for pending acknowledgements, so that it can
@@ -50,7 +50,7 @@ async def send(
 
 
 async def _produce(
-    producer: "Producer", reader: ReadAhead, partition: int | None, tally: Tally
+    producer: "AsyncProducer", reader: ReadAhead, partition: int | None, tally: Tally
 ) -> None:
     """Send all records and close the producer. ``tally`` counts the acknowledged ones."""
     try:
@@ -85,7 +85,9 @@ async def _produce(
         raise tally.error
 
 
-async def _submit(producer: "Producer", block: Block, partition: int | None, tally: Tally) -> None:
+async def _submit(
+    producer: "AsyncProducer", block: Block, partition: int | None, tally: Tally
+) -> None:
     """Queue the records of ``block``, with one call for consecutive records of a partition."""
     runs = [(partition, len(block.records))]
     if block.partitions is not None:

@@ -35,7 +35,7 @@ _log = get_logger(__name__)
 
 
 @checks_arguments
-class Permissions:
+class AsyncPermissions:
     """Manages the tokens and rules of a cluster. Get it as ``AsyncClient.permissions``. Most calls
     need the permission ``grant`` on ``cluster``.
 
@@ -205,14 +205,14 @@ def _fields(rules: Iterable[Any], kind: type) -> list[dict[str, Any]]:
     return [asdict(rule) for rule in rules]
 
 
-class SyncPermissions:
+class Permissions:
     """Manages the tokens and rules of a cluster. Get it as ``Client.permissions``. Most calls need
     the permission ``grant`` on ``cluster``.
 
     ``AsyncPermissions`` describes when a change takes effect.
     """
 
-    def __init__(self, permissions: Permissions, background: BackgroundLoop) -> None:
+    def __init__(self, permissions: AsyncPermissions, background: BackgroundLoop) -> None:
         """Use ``client.permissions``."""
         self._permissions = permissions
         self._background = background

@@ -124,11 +124,11 @@ class Client(Coordinator):
         self._background.take_over(background, client)
 
     @part
-    def permissions(self) -> "lazy.SyncPermissions":
+    def permissions(self) -> "lazy.Permissions":
         """The tokens and rules of the cluster."""
-        from quorumlog.client.admin.permissions import SyncPermissions
+        from quorumlog.client.admin.permissions import Permissions
 
-        return SyncPermissions(self._client.permissions, self._background)
+        return Permissions(self._client.permissions, self._background)
 
     def _async_locks(self) -> AsyncClient:
         return self._client
@@ -782,7 +782,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str | None = None,
-    ) -> "lazy.SyncProducer[V]":
+    ) -> "lazy.Producer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
         Keep it for many records, and close it at the end. Only a write with a condition needs
@@ -821,7 +821,7 @@ class Client(Coordinator):
             codec=codec,
             partitioner=partitioner,
         )
-        from quorumlog.client.blocking.producer import SyncProducer
+        from quorumlog.client.blocking.producer import Producer
 
         again = partial(
             self.producer,
@@ -836,7 +836,7 @@ class Client(Coordinator):
             codec=codec,
             partitioner=partitioner,
         )
-        return self._background.register(SyncProducer(made, self._background), again)
+        return self._background.register(Producer(made, self._background), again)
 
     def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
@@ -957,7 +957,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncConsumer[V]": ...
+    ) -> "lazy.Consumer[V]": ...
 
     @overload
     def consumer(
@@ -973,7 +973,7 @@ class Client(Coordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncGroupConsumer[V]": ...
+    ) -> "lazy.GroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -996,7 +996,7 @@ class Client(Coordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncConsumer[V] | lazy.SyncGroupConsumer[V]":
+    ) -> "lazy.Consumer[V] | lazy.GroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Begin with this method. Pass ``group`` for a service, whose processes share the partitions
@@ -1054,14 +1054,14 @@ class Client(Coordinator):
             group=group,
             auto_commit_s=auto_commit_s,
         )
-        from quorumlog.client.blocking.consumer import SyncConsumer
-        from quorumlog.client.consuming.consumer import Consumer
+        from quorumlog.client.blocking.consumer import Consumer
+        from quorumlog.client.consuming.consumer import AsyncConsumer
 
-        if isinstance(made, Consumer):
-            return SyncConsumer(made, self._background)
-        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+        if isinstance(made, AsyncConsumer):
+            return Consumer(made, self._background)
+        from quorumlog.client.blocking.group_consumer import GroupConsumer
 
-        return SyncGroupConsumer(made, self._background)
+        return GroupConsumer(made, self._background)
 
     def group_consumer(
         self,
@@ -1081,7 +1081,7 @@ class Client(Coordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.SyncGroupConsumer[V]":
+    ) -> "lazy.GroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Prefer ``consumer(topic, group=...)``, unless you need callbacks, ``ttl_s`` or ``instance``.
@@ -1125,9 +1125,9 @@ class Client(Coordinator):
             retry_timeout_s=retry_timeout_s,
             codec=codec,
         )
-        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+        from quorumlog.client.blocking.group_consumer import GroupConsumer
 
-        return SyncGroupConsumer(made, self._background)
+        return GroupConsumer(made, self._background)
 
     def queue(
         self,
@@ -1139,7 +1139,7 @@ class Client(Coordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.SyncQueue[V]":
+    ) -> "lazy.Queue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
@@ -1165,7 +1165,7 @@ class Client(Coordinator):
             ttl_s=ttl_s,
             codec=codec,
         )
-        from quorumlog.client.blocking.queue import SyncQueue
+        from quorumlog.client.blocking.queue import Queue
 
         again = partial(
             self.queue,
@@ -1177,18 +1177,18 @@ class Client(Coordinator):
             ttl_s=ttl_s,
             codec=codec,
         )
-        return self._background.register(SyncQueue(made, self._background), again)
+        return self._background.register(Queue(made, self._background), again)
 
-    def group(self, name: str) -> "lazy.SyncGroup":
+    def group(self, name: str) -> "lazy.Group":
         """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
         use ``consumer(group=...)`` or ``queue``.
         """
         check_running("this client")
         made = self._client.group(name)
-        from quorumlog.client.groups.admin import SyncGroup
+        from quorumlog.client.groups.admin import Group
 
         again = partial(self.group, name)
-        return self._background.register(SyncGroup(made, self._background), again)
+        return self._background.register(Group(made, self._background), again)
 
     def list_groups(self) -> "dict[str, lazy.Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
@@ -1213,7 +1213,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncMultiTopicConsumer[V]": ...
+    ) -> "lazy.MultiTopicConsumer[V]": ...
 
     @overload
     def multi_topic_consumer(
@@ -1229,7 +1229,7 @@ class Client(Coordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncGroupConsumer[V]": ...
+    ) -> "lazy.GroupConsumer[V]": ...
 
     def multi_topic_consumer(
         self,
@@ -1250,7 +1250,7 @@ class Client(Coordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.SyncMultiTopicConsumer[V] | lazy.SyncGroupConsumer[V]":
+    ) -> "lazy.MultiTopicConsumer[V] | lazy.GroupConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         Choose it if one loop or handler serves them all. For one topic, use ``consumer``.
@@ -1281,14 +1281,14 @@ class Client(Coordinator):
             group=group,
             auto_commit_s=auto_commit_s,
         )
-        from quorumlog.client.blocking.consumer import SyncMultiTopicConsumer
-        from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+        from quorumlog.client.blocking.consumer import MultiTopicConsumer
+        from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
 
-        if isinstance(made, MultiTopicConsumer):
-            return SyncMultiTopicConsumer(made, self._background)
-        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+        if isinstance(made, AsyncMultiTopicConsumer):
+            return MultiTopicConsumer(made, self._background)
+        from quorumlog.client.blocking.group_consumer import GroupConsumer
 
-        return SyncGroupConsumer(made, self._background)
+        return GroupConsumer(made, self._background)
 
     def fetch(
         self,

@@ -24,16 +24,16 @@ from quorumlog._shared.handlers.defaults import (
     DEFAULT_RETRY_DELAY_S,
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
-from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
+from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
 from quorumlog.client.consuming.record_source import (
     ArrowStream,
-    RecordSource,
+    AsyncRecordSource,
     in_time,
     record_limit,
 )
 from quorumlog.client.consuming.rotation import FillFactor
-from quorumlog.client.consuming.standalone import StandaloneSource
+from quorumlog.client.consuming.standalone import AsyncStandaloneSource
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, QuorumlogError, WrongContext
 from quorumlog.types import Start, V
@@ -61,14 +61,14 @@ class Batches(Generic[V]):
         self._is_closed = True
 
 
-class SyncRecordSource(Generic[V]):
+class RecordSource(Generic[V]):
     """The base class of synchronous consumers. Iterate over it for single records, or over
     :meth:`batches` for the batches as they were written. Both can be mixed.
 
     Only one thread can iterate at a time. Any thread can stop or close the consumer.
     """
 
-    def __init__(self, source: RecordSource[V], background: BackgroundLoop) -> None:
+    def __init__(self, source: AsyncRecordSource[V], background: BackgroundLoop) -> None:
         self._background = background
         self._source = source
         self._cursor = source._cursor
@@ -340,12 +340,12 @@ def _seconds(timeout_s: Any) -> Any:
     return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
 
 
-class SyncStandaloneSource(SyncRecordSource[V]):
+class StandaloneSource(RecordSource[V]):
     """The base class of synchronous consumers without a group."""
 
-    _source: StandaloneSource[V]
+    _source: AsyncStandaloneSource[V]
 
-    def __init__(self, source: StandaloneSource[V], background: BackgroundLoop) -> None:
+    def __init__(self, source: AsyncStandaloneSource[V], background: BackgroundLoop) -> None:
         super().__init__(source, background)
         self._waiting_thread: int | None = None
         self._on_drop = background.on_drop(self, source._close)
@@ -412,15 +412,15 @@ class SyncStandaloneSource(SyncRecordSource[V]):
         return position()  # without the event loop, so it also works after the client has closed
 
 
-class SyncConsumer(SyncStandaloneSource[V]):
-    """A consumer of the partitions of one topic. ``Client.consumer`` creates it. ``Consumer``
+class Consumer(StandaloneSource[V]):
+    """A consumer of the partitions of one topic. ``Client.consumer`` creates it. ``AsyncConsumer``
     describes its behaviour and errors.
 
     Choose it to replay a topic, or if one process reads all of it. To share the partitions among
     processes, add ``group=``, which keeps all of these methods.
     """
 
-    def __init__(self, consumer: Consumer[V], background: BackgroundLoop) -> None:
+    def __init__(self, consumer: AsyncConsumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
         self._consumer = consumer
 
@@ -512,14 +512,14 @@ class SyncConsumer(SyncStandaloneSource[V]):
         return self._background.run(self._consumer.commit(records, rewind=rewind))
 
 
-class SyncMultiTopicConsumer(SyncStandaloneSource[V]):
+class MultiTopicConsumer(StandaloneSource[V]):
     """A consumer of several topics. ``Client.multi_topic_consumer`` creates it.
-    ``MultiTopicConsumer`` describes its behaviour and errors.
+    ``AsyncMultiTopicConsumer`` describes its behaviour and errors.
 
     Choose it if one loop or handler serves several topics, or all topics with a prefix.
     """
 
-    def __init__(self, consumer: MultiTopicConsumer[V], background: BackgroundLoop) -> None:
+    def __init__(self, consumer: AsyncMultiTopicConsumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
         self._consumer = consumer
 

@@ -17,12 +17,12 @@ from typing import Any, Self
 from quorumlog._base import lazy
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog.client.blocking.consumer import SyncRecordSource, _seconds
+from quorumlog.client.blocking.consumer import RecordSource, _seconds
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.consumer import (
     DEFAULT_MAX_RECORDS,
-    GroupConsumer,
+    AsyncGroupConsumer,
     failure_as_warning,
     no_batch,
 )
@@ -34,7 +34,7 @@ from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
 from quorumlog.types import V
 
 
-class SyncGroupTransaction(Outputs):
+class GroupTransaction(Outputs):
     """Outputs that are committed together with the positions of a consumer, or not at all.
     ``transaction`` of a member of a group returns it. Choose it to process each record exactly
     once.
@@ -81,17 +81,17 @@ class SyncGroupTransaction(Outputs):
             self._member.note_transaction_opened()
 
 
-class SyncGroupConsumer(SyncRecordSource[V]):
-    """A member of a consumer group, as :class:`GroupConsumer` describes it.
+class GroupConsumer(RecordSource[V]):
+    """A member of a consumer group, as :class:`AsyncGroupConsumer` describes it.
 
     Choose it for a service: its processes share the partitions, and continue at the committed
     offsets. ``client.consumer(topic, group=...)`` creates it. It has all methods of
-    ``SyncConsumer``. Only one thread can iterate at a time. Any thread can close it.
+    ``Consumer``. Only one thread can iterate at a time. Any thread can close it.
     """
 
     group: str
 
-    def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
+    def __init__(self, consumer: AsyncGroupConsumer[V], background: BackgroundLoop) -> None:
         """Use ``client.group_consumer``."""
         if any(map(callables.is_async, consumer._callbacks)):
             raise InvalidArgument(
@@ -199,7 +199,7 @@ class SyncGroupConsumer(SyncRecordSource[V]):
     def _call(self, rebalance: Rebalance) -> None:
         callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
-    def transaction(self, records: Finished | None = None) -> SyncGroupTransaction:
+    def transaction(self, records: Finished | None = None) -> GroupTransaction:
         """Begin outputs that are committed together with ``records``. Outside of ``work``, it
         needs ``auto_commit_s=None``. Choose this if each output must be written exactly once.
 
@@ -208,7 +208,7 @@ class SyncGroupConsumer(SyncRecordSource[V]):
                 would pass an earlier record that is not committed. None: the records of the
                 calling handler, or in a loop the only record that is not committed.
         """
-        return SyncGroupTransaction(self._member, records, self._background)
+        return GroupTransaction(self._member, records, self._background)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 

@@ -1,7 +1,7 @@
 """The producer of ``Client``, for programs without asyncio.
 
-The ``Producer`` itself runs in the client's background event loop. Each call goes there and waits,
-except ``produce``, which leaves its record in a ``RecordInbox``.
+The ``AsyncProducer`` itself runs in the client's background event loop. Each call goes there and
+waits, except ``produce``, which leaves its record in a ``RecordInbox``.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier, as_delivery, current_feed
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
-from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
+from quorumlog.client.producing.producer import SUBMIT_RECORDS, AsyncProducer, BulkSend
 from quorumlog.errors import Closed, OutcomeUnknown, WrongContext
 from quorumlog.types import RecordLike, V, subclassable
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 @subclassable
 @dataclass(frozen=True, slots=True)
-class SyncSubmittedRun:
+class SubmittedRun:
     """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a
     list of them.
 
@@ -45,8 +45,8 @@ class SyncSubmittedRun:
     acknowledged: "concurrent.futures.Future[RunMetadata]"
 
 
-class SyncProducer(Handle, Generic[V]):
-    """A producer for one topic. ``Client.producer`` creates it. ``Producer`` describes its
+class Producer(Handle, Generic[V]):
+    """A producer for one topic. ``Client.producer`` creates it. ``AsyncProducer`` describes its
     behaviour and errors.
 
     - ``send`` waits for one record. Begin with it.
@@ -57,7 +57,7 @@ class SyncProducer(Handle, Generic[V]):
     Several threads can share it. The records of each thread keep their order.
     """
 
-    def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
+    def __init__(self, producer: AsyncProducer[V], background: BackgroundLoop) -> None:
         self._producer = producer
         self._background = background
         self._engine = producer._engine
@@ -75,7 +75,7 @@ class SyncProducer(Handle, Generic[V]):
     def topic(self) -> str:
         return self._producer.topic
 
-    def __enter__(self) -> "SyncProducer[V]":
+    def __enter__(self) -> "Producer[V]":
         return self
 
     def __exit__(
@@ -183,7 +183,7 @@ class SyncProducer(Handle, Generic[V]):
 
     def submit_many(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
-    ) -> list[SyncSubmittedRun]:
+    ) -> list[SubmittedRun]:
         """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
         each chunk of them.
 
@@ -195,11 +195,9 @@ class SyncProducer(Handle, Generic[V]):
         most some MiB per call.
         """
 
-        async def queue() -> list[SyncSubmittedRun]:
+        async def queue() -> list[SubmittedRun]:
             runs = await self._producer.submit_many(records, partition=partition)
-            return [
-                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged)) for run in runs
-            ]
+            return [SubmittedRun(run.positions, _ThreadFuture(run.acknowledged)) for run in runs]
 
         return self._background.run(queue())
 
@@ -274,7 +272,7 @@ class _Feed(Generic[V]):
     """
 
     def __init__(
-        self, producer: Producer[V], outputs: OutputBarrier, partition: int | None
+        self, producer: AsyncProducer[V], outputs: OutputBarrier, partition: int | None
     ) -> None:
         self.unsent: deque[RecordLike | ValueItem[V]] = deque()
         self.has_raised = False

@@ -1,8 +1,8 @@
 """A queue consumer for programs without asyncio, which ``Client.queue`` returns.
 
-The ``Queue`` itself runs in the client's background event loop, which also renews its lease. These
-classes pass the calls of threads to it. In ``work``, a ``JobRunner`` runs in that loop too, and
-calls the handlers in threads.
+The ``AsyncQueue`` itself runs in the client's background event loop, which also renews its lease.
+These classes pass the calls of threads to it. In ``work``, a ``JobRunner`` runs in that loop too,
+and calls the handlers in threads.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from quorumlog._shared.handlers.options import WorkOptions, check_for_threads
 from quorumlog._shared.handlers.threads import HandlerThreads
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import Delivery, postponed, rejected, released
-from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import Closed, QuorumlogError
 from quorumlog.types import V
@@ -27,8 +27,8 @@ from quorumlog.types import V
 _STOP_CHECK_S: Final = 0.05
 
 
-class SyncJob(Delivery[V]):
-    """A record that only this queue consumer has, while its queue is open. A ``SyncQueue`` returns
+class Job(Delivery[V]):
+    """A record that only this queue consumer has, while its queue is open. A ``Queue`` returns
     it, or passes it to the handler of ``work``.
 
     ``work`` settles it for you. Otherwise accept, release or reject it once, in any thread.
@@ -37,7 +37,7 @@ class SyncJob(Delivery[V]):
 
     __slots__ = ("_background", "_queue")
 
-    _queue: "SyncQueue[V]"
+    _queue: "Queue[V]"
     """A queue that the program has dropped stays open for its jobs."""
 
     def __init__(self, background: BackgroundLoop, *delivery: Any) -> None:
@@ -78,7 +78,7 @@ class SyncJob(Delivery[V]):
             raise
 
 
-class SyncQueue(Handle, Generic[V]):
+class Queue(Handle, Generic[V]):
     """A queue consumer, which gets records of a topic that no other consumer of its group has.
     ``Client.queue`` returns it.
 
@@ -89,7 +89,7 @@ class SyncQueue(Handle, Generic[V]):
     describes what happens during an outage.
     """
 
-    def __init__(self, queue: Queue[V], background: BackgroundLoop) -> None:
+    def __init__(self, queue: AsyncQueue[V], background: BackgroundLoop) -> None:
         """Use ``client.queue``."""
         self.topic = queue.topic
         self.group = queue.group
@@ -105,8 +105,8 @@ class SyncQueue(Handle, Generic[V]):
             super()._reopen(fresh)
             self._on_drop = self._background.on_drop(self, self._queue.close)
 
-    def _job(self, *delivery: Any) -> SyncJob[V]:
-        job: SyncJob[V] = SyncJob(self._background, *delivery)
+    def _job(self, *delivery: Any) -> Job[V]:
+        job: Job[V] = Job(self._background, *delivery)
         job._queue = self
         return job
 
@@ -135,16 +135,16 @@ class SyncQueue(Handle, Generic[V]):
             self._background.run(self._queue.close())
         self._on_drop.detach()
 
-    def __iter__(self) -> Iterator[SyncJob[V]]:
+    def __iter__(self) -> Iterator[Job[V]]:
         return self
 
-    def __next__(self) -> SyncJob[V]:
+    def __next__(self) -> Job[V]:
         try:
             return self._hand_over(lambda: self._queue.take(self._job))
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def get(self, timeout_s: float | None = None) -> SyncJob[V]:
+    def get(self, timeout_s: float | None = None) -> Job[V]:
         """Return the next job.
 
         Raises:
@@ -154,11 +154,11 @@ class SyncQueue(Handle, Generic[V]):
         """
         return self._hand_over(lambda: self._queue._get(self._job, timeout_s))
 
-    def _hand_over(self, get: Callable[[], Awaitable[SyncJob[V]]]) -> SyncJob[V]:
+    def _hand_over(self, get: Callable[[], Awaitable[Job[V]]]) -> Job[V]:
         """Return the job of ``get``, or give it back if this thread is interrupted."""
-        taken: list[SyncJob[V]] = []
+        taken: list[Job[V]] = []
 
-        async def take() -> SyncJob[V]:
+        async def take() -> Job[V]:
             taken.append(await get())
             return taken[0]
 
@@ -178,7 +178,7 @@ class SyncQueue(Handle, Generic[V]):
 
     def work(
         self,
-        handler: Callable[[SyncJob[V]], object],
+        handler: Callable[[Job[V]], object],
         *,
         concurrency: int = 1,
         retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
@@ -230,12 +230,12 @@ class SyncQueue(Handle, Generic[V]):
 
 
 def work_in_threads(
-    queue: SyncQueue[V],
-    handler: Callable[[SyncJob[V]], object],
+    queue: Queue[V],
+    handler: Callable[[Job[V]], object],
     options: WorkOptions,
     stop: threading.Event | None,
 ) -> None:
-    """As ``SyncQueue.work``, with the options that only ``quorumlog work`` has."""
+    """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
     is_set = check_for_threads(handler, stop)
     queue.open()
     background = queue._background
@@ -257,13 +257,13 @@ def work_in_threads(
 
 
 class _ThreadWork(Generic[V]):
-    """One call of ``SyncQueue.work``. A signal handler can raise anywhere in the calling thread, so
+    """One call of ``Queue.work``. A signal handler can raise anywhere in the calling thread, so
     that thread only waits, and the event loop starts and ends everything."""
 
     def __init__(
         self,
-        queue: SyncQueue[V],
-        handler: Callable[[SyncJob[V]], object],
+        queue: Queue[V],
+        handler: Callable[[Job[V]], object],
         options: WorkOptions,
         stop: threading.Event | None,
     ) -> None:
@@ -306,7 +306,7 @@ class _ThreadWork(Generic[V]):
                 self._threads.abandon()
             return error
 
-    async def _take(self) -> SyncJob[V]:
+    async def _take(self) -> Job[V]:
         job = await self._queue._queue._take_for_work(self._queue._job)
         # `wait` sees the event only later. Other kinds of events could block the event loop.
         if type(self._stop) is threading.Event and self._stop.is_set():
@@ -314,8 +314,8 @@ class _ThreadWork(Generic[V]):
             raise StopAsyncIteration
         return job
 
-    def _handle(self, job: SyncJob[V]) -> Awaitable[object]:
+    def _handle(self, job: Job[V]) -> Awaitable[object]:
         return self._threads.call(copy_context(), self._call, job)
 
-    def _call(self, job: SyncJob[V]) -> object:
+    def _call(self, job: Job[V]) -> object:
         return callables.joined(self._handler(job))

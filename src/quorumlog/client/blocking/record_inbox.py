@@ -1,6 +1,6 @@
 """Passes records from threads to the event loop of their producer, without waiting for it.
 
-``SyncProducer.produce`` uses it. A switch to the event loop's thread for each record would cost far
+``Producer.produce`` uses it. A switch to the event loop's thread for each record would cost far
 more than the record itself. So a thread encodes its record and leaves it in an *inbox*, and the
 event loop takes all that have gathered in one *visit*.
 """
@@ -25,7 +25,7 @@ from quorumlog.client.producing.callbacks import (
     not_a_callback,
 )
 from quorumlog.client.producing.engine import ProducerEngine
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.codec import encoded
 from quorumlog.types import V
 
@@ -55,7 +55,7 @@ class RecordInbox(Generic[V]):
     """
 
     def __init__(
-        self, producer: Producer[V], engine: ProducerEngine, background: BackgroundLoop
+        self, producer: AsyncProducer[V], engine: ProducerEngine, background: BackgroundLoop
     ) -> None:
         self._producer = producer
         self._engine = engine
@@ -84,7 +84,7 @@ class RecordInbox(Generic[V]):
         partition: int | None,
         timestamp: datetime | int | None,
     ) -> None:
-        """Implement ``SyncProducer.produce``."""
+        """Implement ``Producer.produce``."""
         engine = self._engine
         loop = self._loop
         if loop is None or get_ident() == self._loop_thread:

@@ -23,7 +23,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.blocking.topic_reader import SyncTopicReader
+    from quorumlog.client.blocking.topic_reader import TopicReader
 
 
 class TopicLog(Handle):
@@ -40,15 +40,15 @@ class TopicLog(Handle):
                 fresh._log._seen.add(offset)
             super()._reopen(fresh)
 
-    def _open_reader(self, start: Start, *, allow_follower: bool = False) -> "SyncTopicReader":
+    def _open_reader(self, start: Start, *, allow_follower: bool = False) -> "TopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed.
         """
-        from quorumlog.client.blocking.topic_reader import SyncTopicReader
+        from quorumlog.client.blocking.topic_reader import TopicReader
 
         opening = self._log._open_reader(start, allow_follower=allow_follower)
         reader = self._background.run(opening)
-        return SyncTopicReader(reader, self._background)
+        return TopicReader(reader, self._background)
 
     def _append_events(
         self,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.cursor import Stoppable
-from quorumlog.client.events.topic_reader import TopicReader
+from quorumlog.client.events.topic_reader import AsyncTopicReader
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.queries import SearchCondition
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from quorumlog._shared.handlers.source import ClientState
 
 
-class SyncTopicReader:
+class TopicReader:
     """Implements ``RecordReader`` (:mod:`quorumlog.eventstore.ports`)."""
 
-    def __init__(self, reader: TopicReader, background: BackgroundLoop) -> None:
+    def __init__(self, reader: AsyncTopicReader, background: BackgroundLoop) -> None:
         self._reader = reader
         self._background = background
         self._stop = Stoppable()

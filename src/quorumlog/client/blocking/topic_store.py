@@ -47,8 +47,8 @@ class TopicEventStore(EventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: SnapshotStore,
-        queue: "Callable[..., lazy.SyncQueue[Event]]",
-        group_consumer: "Callable[..., lazy.SyncGroupConsumer[Event]]",
+        queue: "Callable[..., lazy.Queue[Event]]",
+        group_consumer: "Callable[..., lazy.GroupConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -65,7 +65,7 @@ class TopicEventStore(EventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.SyncQueue[Event]":
+    ) -> "lazy.Queue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         Choose it to share the events among several workers. If the order across streams matters,
@@ -92,7 +92,7 @@ class TopicEventStore(EventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.SyncGroupConsumer[Event]":
+    ) -> "lazy.GroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at

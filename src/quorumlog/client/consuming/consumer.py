@@ -2,7 +2,7 @@
 
 Each partition has a ``PartitionReader``, which fetches pages in the background, and has the
 *position*: the offset after the last record that the program has got. A *checkpoint* is a named set
-of positions that the cluster stores. ``RecordSource`` has the iteration itself.
+of positions that the cluster stores. ``AsyncRecordSource`` has the iteration itself.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, Re
 from quorumlog.client.consuming.reader_set import ReaderSet
 from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.rotation import FILL_RECORDS
-from quorumlog.client.consuming.standalone import StandaloneSource
+from quorumlog.client.consuming.standalone import AsyncStandaloneSource
 from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.defaults import (
@@ -122,7 +122,7 @@ class ConsumerOptions(Generic[V]):
 
 
 @checks_arguments
-class Consumer(StandaloneSource[V]):
+class AsyncConsumer(AsyncStandaloneSource[V]):
     """A consumer of the partitions of one topic. ``AsyncClient.consumer`` creates it.
 
     Choose it to replay a topic, or if one process reads all of it. To share the partitions among
@@ -159,7 +159,7 @@ class Consumer(StandaloneSource[V]):
         start: Start | Mapping[int, Start],
         services: ReaderServices,
         options: ConsumerOptions[V],
-        on_closed: "Callable[[Consumer[V]], None]",
+        on_closed: "Callable[[AsyncConsumer[V]], None]",
         wakeup: Wakeup | None = None,
     ) -> None:
         """Consumers that one task waits for share a ``wakeup``."""

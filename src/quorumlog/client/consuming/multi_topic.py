@@ -1,11 +1,12 @@
 """A consumer of several topics, without a consumer group.
 
-It has one ``Consumer`` for each topic, and lets them take turns. A topic is either named in full,
-or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` searches at intervals,
-so topics are added and dropped while the program reads. ``finder.matches`` tells that only a prefix
-selects a topic, and ``finder.drops`` that an error ends only the reading of such a topic.
+It has one ``AsyncConsumer`` for each topic, and lets them take turns. A topic is either named in
+full, or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` searches at
+intervals, so topics are added and dropped while the program reads. ``finder.matches`` tells that
+only a prefix selects a topic, and ``finder.drops`` that an error ends only the reading of such a
+topic.
 
-The base class ``RecordSource`` has the iteration. The single consumers share its cursor.
+The base class ``AsyncRecordSource`` has the iteration. The single consumers share its cursor.
 """
 
 import asyncio
@@ -14,10 +15,10 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from quorumlog._base.runtime.affinity import Affinity
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import Finished, offsets_after
-from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
+from quorumlog.client.consuming.consumer import AsyncConsumer, ConsumerOptions
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
-from quorumlog.client.consuming.standalone import StandaloneSource
+from quorumlog.client.consuming.standalone import AsyncStandaloneSource
 from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.consuming.wakeup import Wakeup
@@ -29,7 +30,7 @@ from quorumlog.types import Start, V
 
 
 @checks_arguments
-class MultiTopicConsumer(StandaloneSource[V]):
+class AsyncMultiTopicConsumer(AsyncStandaloneSource[V]):
     """A consumer of several topics. ``AsyncClient.multi_topic_consumer`` creates it.
 
     Choose it if one loop or handler serves several topics, or all topics with a prefix. It has the
@@ -49,9 +50,9 @@ class MultiTopicConsumer(StandaloneSource[V]):
         finder: TopicFinder,
         start: Start,
         options: ConsumerOptions[V],
-        consume: Callable[[str, None, Start, ConsumerOptions[V], Wakeup], Consumer[V]],
+        consume: Callable[[str, None, Start, ConsumerOptions[V], Wakeup], AsyncConsumer[V]],
         affinity: Affinity,
-        on_closed: "Callable[[MultiTopicConsumer[V]], None]",
+        on_closed: "Callable[[AsyncMultiTopicConsumer[V]], None]",
     ) -> None:
         """Use ``client.multi_topic_consumer``."""
         super().__init__(
@@ -65,7 +66,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
         self._start = start
         self._affinity = affinity
         self._on_closed = on_closed
-        self._consume: Callable[[str, Start], Consumer[V]]
+        self._consume: Callable[[str, Start], AsyncConsumer[V]]
         self._consume = lambda topic, start: consume(topic, None, start, options, self._wakeup)
         self._consumers = {topic: self._consume(topic, start) for topic in finder.names}
         """It is replaced and never changed, because other threads read it."""
@@ -101,13 +102,13 @@ class MultiTopicConsumer(StandaloneSource[V]):
             for topic in await self._finder.find():
                 if topic not in self._consumers:
                     self._add(self._consume(topic, self._start))
-            await self._open_all(Consumer.open, self._consumers.values())
+            await self._open_all(AsyncConsumer.open, self._consumers.values())
             matched = [each for each in self._rotation if self._finder.matches(each.topic)]
             if self._start == "latest" and any(each._committed for each in matched):
                 # `_committed` has the stored checkpoint. A commit covers all topics, so those
                 # without one were created after it, and "latest" would skip their records.
                 later = [each for each in matched if not each._committed]
-                await self._open_all(Consumer.seek_to_beginning, later)
+                await self._open_all(AsyncConsumer.seek_to_beginning, later)
         except QuorumlogError as error:
             return error
         finally:
@@ -118,7 +119,9 @@ class MultiTopicConsumer(StandaloneSource[V]):
         return None
 
     async def _open_all(
-        self, begin: Callable[[Consumer[V]], Awaitable[None]], consumers: Iterable[Consumer[V]]
+        self,
+        begin: Callable[[AsyncConsumer[V]], Awaitable[None]],
+        consumers: Iterable[AsyncConsumer[V]],
     ) -> None:
         for consumer in consumers:
             try:
@@ -155,7 +158,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
             if topic not in self._consumers:
                 await consumer._close()
 
-    def _add(self, consumer: Consumer[V]) -> None:
+    def _add(self, consumer: AsyncConsumer[V]) -> None:
         self._consumers = {**self._consumers, consumer.topic: consumer}
         self._rotation.append(consumer)
         if (work := self._wakeup.work) is not None:  # it may have records of a deleted namesake
@@ -165,7 +168,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
             work.runner.set_paused(places, False)
         self._wakeup.notify()
 
-    def _drop_or_raise(self, consumer: Consumer[V], error: QuorumlogError) -> None:
+    def _drop_or_raise(self, consumer: AsyncConsumer[V], error: QuorumlogError) -> None:
         """Stop reading the topic of ``consumer`` if ``error`` only ends that topic. Otherwise raise
         it."""
         if not self._finder.drops(consumer.topic, error):
@@ -230,7 +233,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
         """The partitions that are paused, by topic."""
         return {topic: each.paused for topic, each in self._consumers.items() if each.paused}
 
-    def _chosen(self, topic: str | None) -> list[Consumer[V]]:
+    def _chosen(self, topic: str | None) -> list[AsyncConsumer[V]]:
         if not self._is_open:
             raise InvalidArgument("this consumer has no partitions yet: call `open` first")
         if topic is not None and topic not in self._consumers and self._finder.matches(topic):
@@ -323,7 +326,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
                 return pages
         return []
 
-    def _of(self, topic: str) -> Consumer[V]:
+    def _of(self, topic: str) -> AsyncConsumer[V]:
         consumer = self._consumers.get(topic)
         if consumer is None:
             raise InvalidArgument(f"this consumer does not read topic {topic!r}")

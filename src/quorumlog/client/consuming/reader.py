@@ -66,7 +66,7 @@ from quorumlog.types import LOSS_STEP, MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V, c
 if TYPE_CHECKING:
     from quorumlog._shared.handlers.source import ClientState
     from quorumlog.client.consuming.follower_reads import FollowerReads
-    from quorumlog.client.producing.producer import Producer
+    from quorumlog.client.producing.producer import AsyncProducer
     from quorumlog.log.key_index.search import Searcher
 
 _log = get_logger(__name__)
@@ -102,7 +102,7 @@ class ReaderServices:
     rng: random.Random
     now_s: Callable[[], float]
     outputs: OutputBarrier
-    dead_letter_producer: "Callable[[str], Awaitable[Producer[bytes]]]"
+    dead_letter_producer: "Callable[[str], Awaitable[AsyncProducer[bytes]]]"
 
     def for_handlers(self) -> "ClientState":
         from quorumlog._shared.handlers.source import ClientState

@@ -2,8 +2,8 @@
 
 Single records, batches and Arrow record batches all come from one cursor (``runtime/cursor.py``),
 which is filled from a ``ReaderSet``. A subclass decides which partitions are read, and where their
-offsets are committed: ``StandaloneSource`` without a group, and ``GroupConsumer`` with one. A
-synchronous consumer wraps one of them, and reads the same cursor from the program's thread.
+offsets are committed: ``AsyncStandaloneSource`` without a group, and ``AsyncGroupConsumer`` with
+one. A synchronous consumer wraps one of them, and reads the same cursor from the program's thread.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class Steps(Protocol):
 
 
 @checks_arguments
-class RecordSource(KeepsFormerNames, Generic[V]):
+class AsyncRecordSource(KeepsFormerNames, Generic[V]):
     """The methods of every consumer. Most programs need only :meth:`work` and :meth:`stop`.
 
     For a loop of your own, iterate over the consumer or over :meth:`batches`. Both can be mixed.
@@ -519,7 +519,7 @@ class ArrowStream:
     it and returns to the positions at which that one began.
     """
 
-    def __init__(self, source: RecordSource[Any], json: bool, schema: Any) -> None:
+    def __init__(self, source: AsyncRecordSource[Any], json: bool, schema: Any) -> None:
         from quorumlog._shared.arrow.frames import Frames
 
         source._check_may_stream()

@@ -3,7 +3,7 @@
 A program can have thousands of subscriptions, each for one stream or type of events. If each
 fetched all new batches, every append would be sent and decoded thousands of times. So they share a
 *feed*. A reader names its records with *selectors* (a key, prefix, header or tags), and gets a
-*slot*, in which the feed collects them. ``TopicReader`` (``events/topic_reader.py``) reads it.
+*slot*, in which the feed collects them. ``AsyncTopicReader`` (``events/topic_reader.py``) reads it.
 
 The node sends only the batches that one of the selectors matches (``ConsumeSelected``), and only
 those readers are woken. While there is no such stream, as with a node of release 0.2, the feed

@@ -1,4 +1,4 @@
-"""The base class of consumers without a group, ``Consumer`` and ``MultiTopicConsumer``.
+"""The base class of consumers without a group, ``AsyncConsumer`` and ``AsyncMultiTopicConsumer``.
 
 They know their partitions once they are open, and commit to a checkpoint.
 """
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 from quorumlog._base.runtime.tasks import Tasks, after_failure
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.record_pages import PagePart, RecordPage
-from quorumlog.client.consuming.record_source import RecordSource, in_time
+from quorumlog.client.consuming.record_source import AsyncRecordSource, in_time
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.output_barrier import ConsumerOutputs
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from quorumlog._shared.handlers.source import Source
 
 
-class StandaloneSource(RecordSource[V]):
+class AsyncStandaloneSource(AsyncRecordSource[V]):
     """Opens and closes a consumer without a group, and waits for its pages."""
 
     _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")

@@ -25,7 +25,7 @@ from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.types import given_time_ms
 
 if TYPE_CHECKING:
-    from quorumlog.client.producing.producer import Producer
+    from quorumlog.client.producing.producer import AsyncProducer
 
 _MAX_NAMED: Final = 10
 
@@ -58,7 +58,7 @@ class TopicSource(Source):
         self.client = services.for_handlers()
         self._services = services
         self._dead_letter_topic = dead_letter_topic
-        self._producer: Producer[bytes] | None = None
+        self._producer: AsyncProducer[bytes] | None = None
 
     async def open(self) -> None:
         if (topic := self._dead_letter_topic) is None:
@@ -176,7 +176,7 @@ class TopicSource(Source):
 
 
 class _Consumer(Protocol):
-    """The part of ``StandaloneSource`` that ``work`` needs."""
+    """The part of ``AsyncStandaloneSource`` that ``work`` needs."""
 
     _services: ReaderServices
     _checkpoint: str | None

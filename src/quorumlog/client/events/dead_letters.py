@@ -20,7 +20,7 @@ from quorumlog.protocol.job_headers import ORIGIN_OFFSET, ORIGIN_TOPIC
 from quorumlog.protocol.names import DEAD_LETTERS
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.consumer import Consumer
+    from quorumlog.client.consuming.consumer import AsyncConsumer
 
 _log = get_logger(__name__)
 
@@ -47,7 +47,7 @@ class DeadLetterFinder:
         self,
         client: ClientParts,
         list_topics: Callable[[], Awaitable[list[TopicInfo]]],
-        consumer: "Callable[..., Consumer[bytes | None]]",
+        consumer: "Callable[..., AsyncConsumer[bytes | None]]",
         store: str,
     ) -> None:
         self._client = client

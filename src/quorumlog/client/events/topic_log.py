@@ -43,7 +43,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.events.topic_reader import TopicReader
+    from quorumlog.client.events.topic_reader import AsyncTopicReader
 
 
 class AsyncTopicLog:
@@ -168,7 +168,9 @@ class AsyncTopicLog:
             )
         )
 
-    async def _open_reader(self, start: Start, *, allow_follower: bool = False) -> "TopicReader":
+    async def _open_reader(
+        self, start: Start, *, allow_follower: bool = False
+    ) -> "AsyncTopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed."""
         from quorumlog.client.events.topic_reader import open_reader

@@ -41,7 +41,7 @@ async def open_reader(
     allow_follower: bool,
     seen: SeenOffsets,
     closed: asyncio.Event,
-) -> "TopicReader":
+) -> "AsyncTopicReader":
     """The reader adds the offsets that it returns to ``seen``, and ends when ``closed`` is set."""
     source = client._feeds.topic(topic, parse_topic_id(topic_id))
     found = await source.turns.run(
@@ -52,10 +52,12 @@ async def open_reader(
         check_position(found.offset, losses)
     pages = PullReader(source, found.high_watermark, allow_follower=allow_follower)
     join = partial(client._feeds.join, source, allow_follower)
-    return TopicReader(source, pages, join, past_loss(found.offset, losses), losses, seen, closed)
+    return AsyncTopicReader(
+        source, pages, join, past_loss(found.offset, losses), losses, seen, closed
+    )
 
 
-class TopicReader:
+class AsyncTopicReader:
     """The ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`) of a topic.
 
     A reader that waits for certain records gets them from a *slot* in the feed that all such

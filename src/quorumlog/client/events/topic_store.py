@@ -34,8 +34,8 @@ class AsyncTopicEventStore(AsyncEventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: AsyncSnapshotStore,
-        queue: "Callable[..., lazy.Queue[Event]]",
-        group_consumer: "Callable[..., lazy.GroupConsumer[Event]]",
+        queue: "Callable[..., lazy.AsyncQueue[Event]]",
+        group_consumer: "Callable[..., lazy.AsyncGroupConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -52,7 +52,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.Queue[Event]":
+    ) -> "lazy.AsyncQueue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         Choose it to share the events among several workers. If the order across streams matters,
@@ -79,7 +79,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.GroupConsumer[Event]":
+    ) -> "lazy.AsyncGroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at

@@ -130,7 +130,7 @@ async def all_groups(services: GroupServices, tables: Sequence[str]) -> dict[str
 
 def groups_among(tables: Sequence[str]) -> dict[str, Kind]:
     """Return the kinds of the groups that have one of these tables, sorted by their names. A name
-    with both tables gets the first kind, which is the one that :class:`Group` describes."""
+    with both tables gets the first kind, which is the one that :class:`AsyncGroup` describes."""
     found = {
         name.removeprefix(prefix): kind
         for kind, prefix in reversed(TABLES.items())
@@ -141,7 +141,7 @@ def groups_among(tables: Sequence[str]) -> dict[str, Kind]:
 
 
 @checks_arguments
-class Group:
+class AsyncGroup:
     """Describes, resets or deletes a consumer group or a queue. ``AsyncClient.group`` returns it.
 
     To read as a member, use ``client.consumer(group=...)``. The calls raise ``UnknownGroup`` if the
@@ -632,14 +632,14 @@ class Group:
         return await queue.take_one(*place, discards=discards)
 
 
-class SyncGroup(Handle):
+class Group(Handle):
     """Describes, resets or deletes a consumer group or a queue. ``Client.group`` returns it.
 
     To read as a member, use ``client.consumer(group=...)``. The calls raise ``UnknownGroup`` if the
     group does not exist.
     """
 
-    def __init__(self, group: Group, background: BackgroundLoop) -> None:
+    def __init__(self, group: AsyncGroup, background: BackgroundLoop) -> None:
         """Use ``client.group``."""
         self.name = group.name
         self._group = group

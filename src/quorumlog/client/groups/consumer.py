@@ -1,7 +1,7 @@
 """The consumer of a consumer group, for asyncio.
 
-``RecordSource`` has the methods of all consumers, and ``Member`` the state of the membership. This
-module joins them, and calls the program's callbacks for each *rebalance*: a change of the
+``AsyncRecordSource`` has the methods of all consumers, and ``Member`` the state of the membership.
+This module joins them, and calls the program's callbacks for each *rebalance*: a change of the
 partitions that are assigned to this member.
 """
 
@@ -17,7 +17,7 @@ from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.reader import PartitionReader
-from quorumlog.client.consuming.record_source import RecordSource
+from quorumlog.client.consuming.record_source import AsyncRecordSource
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.groups.member import Callback as Callback
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 DEFAULT_MAX_RECORDS: Final = 5000
 
 
-class GroupTransaction(Outputs):
+class AsyncGroupTransaction(Outputs):
     """Outputs that are committed together with the positions of a consumer, or not at all.
     ``transaction`` of a member of a group returns it. Choose it to process each record exactly
     once.
@@ -71,7 +71,7 @@ class GroupTransaction(Outputs):
 
 
 @checks_arguments
-class GroupConsumer(RecordSource[V]):
+class AsyncGroupConsumer(AsyncRecordSource[V]):
     """A member of a consumer group, which reads the partitions that the cluster assigns to it.
 
     Choose it for a service: its processes share the partitions, and continue at the committed
@@ -356,7 +356,7 @@ class GroupConsumer(RecordSource[V]):
             return await self._member.commit()
         return await self._member.commit_offsets(offsets_after(records), rewind=rewind)
 
-    def transaction(self, records: Finished | None = None) -> GroupTransaction:
+    def transaction(self, records: Finished | None = None) -> AsyncGroupTransaction:
         """Begin outputs that are committed together with ``records``. Outside of ``work``, it
         needs ``auto_commit_s=None``. Choose this if each output must be written exactly once.
 
@@ -365,7 +365,7 @@ class GroupConsumer(RecordSource[V]):
                 would pass an earlier record that is not committed. None: the records of the
                 calling handler, or in a loop the only record that is not committed.
         """
-        return GroupTransaction(self._member, records)
+        return AsyncGroupTransaction(self._member, records)
 
 
 def _has_ended(reader: object) -> bool:

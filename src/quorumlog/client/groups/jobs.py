@@ -192,7 +192,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
     def _collecting_outputs(self) -> Iterator[None]:
         """Surrounds the handler. Only what it may have produced then decides about this job."""
         outputs = self._outputs = HandlerOutputs()
-        if isinstance(self, Job):
+        if isinstance(self, AsyncJob):
             outputs.task_id = id(asyncio.current_task())
         strays = self._session.outputs.strays
         watch = outputs.watch = strays.begin()
@@ -255,10 +255,9 @@ def _reason(reason: str) -> str:
     return checks.text("reason", reason)
 
 
-class Job(Delivery[V]):
+class AsyncJob(Delivery[V]):
     """A record that only this queue consumer has, while its queue is open. An ``AsyncQueue``
-    returns it, or passes it to the handler of ``work``. In annotations, prefer the name
-    ``AsyncJob`` to ``Job``.
+    returns it, or passes it to the handler of ``work``.
 
     ``work`` settles it for you. Otherwise accept, release or reject it once.
 

@@ -57,7 +57,7 @@ class Outputs:
 
         Args:
             partition: None: the partition of ``key``. All records without a key go to one.
-            timestamp: the time of the event, as in ``Producer.send``.
+            timestamp: the time of the event, as in ``AsyncProducer.send``.
         """
         headers = self._outgoing.create(topic, headers)
         self._transaction.append(

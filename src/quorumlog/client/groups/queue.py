@@ -30,7 +30,7 @@ from quorumlog.client.defaults import DEFAULT_RETRY_TIMEOUT_S
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.job_order import JobOrder
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
-from quorumlog.client.groups.jobs import J, Job
+from quorumlog.client.groups.jobs import AsyncJob, J
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.letters.keeping import take_over_queue_progress
 from quorumlog.client.groups.session import Session
@@ -72,10 +72,9 @@ class QueueOptions(Generic[V]):
     codec: Codec[V] | None
 
 
-class Queue(KeepsFormerNames, Generic[V]):
+class AsyncQueue(KeepsFormerNames, Generic[V]):
     """A queue consumer for asyncio, which gets records of a topic that no other consumer of its
-    group has. ``AsyncClient.queue`` returns it. In annotations, prefer the name ``AsyncQueue`` to
-    ``Queue``.
+    group has. ``AsyncClient.queue`` returns it.
 
     Prefer ``work``, which settles each job by the outcome of your handler. Iterate or call ``get``
     only to settle jobs yourself.
@@ -288,13 +287,13 @@ class Queue(KeepsFormerNames, Generic[V]):
         # Only now, so that the client completes a close that was interrupted.
         self._services.members.pop(self, None)
 
-    def __aiter__(self) -> AsyncIterator[Job[V]]:
+    def __aiter__(self) -> AsyncIterator[AsyncJob[V]]:
         return self
 
-    async def __anext__(self) -> Job[V]:
-        return await self.take(Job)
+    async def __anext__(self) -> AsyncJob[V]:
+        return await self.take(AsyncJob)
 
-    async def get(self, timeout_s: float | None = None) -> Job[V]:
+    async def get(self, timeout_s: float | None = None) -> AsyncJob[V]:
         """Return the next job. A cancelled call loses none.
 
         Raises:
@@ -302,7 +301,7 @@ class Queue(KeepsFormerNames, Generic[V]):
             Unavailable: the queue could not rejoin its group for 120 s. It keeps trying.
             UnknownTopic: the topic or the group was deleted.
         """
-        return await self._get(Job, timeout_s)
+        return await self._get(AsyncJob, timeout_s)
 
     async def _get(self, kind: Callable[..., J], timeout_s: float | None) -> J:
         limit_s = checks.time_limit(timeout_s)
@@ -381,7 +380,7 @@ class Queue(KeepsFormerNames, Generic[V]):
 
     async def work(
         self,
-        handler: Callable[[Job[V]], object],
+        handler: Callable[[AsyncJob[V]], object],
         *,
         concurrency: int = 1,
         retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
@@ -418,12 +417,12 @@ class Queue(KeepsFormerNames, Generic[V]):
 
 
 async def work_in_tasks(
-    queue: Queue[V],
-    handler: Callable[[Job[V]], object],
+    queue: AsyncQueue[V],
+    handler: Callable[[AsyncJob[V]], object],
     options: WorkOptions,
     stop: asyncio.Event | None,
 ) -> None:
-    """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
+    """As ``AsyncQueue.work``, with the options that only ``quorumlog work`` has."""
     check_for_tasks(handler, stop)
     await queue.open()
     is_ordered = queue._options.settings.ordered
@@ -433,7 +432,7 @@ async def work_in_tasks(
     ):
         check = callables.refuse_generator
         runner = JobRunner(
-            partial(queue._take_for_work, Job),
+            partial(queue._take_for_work, AsyncJob),
             queue._in_order(limited(awaited, options.timeout_s)),
             check,
             queue._policy(options),

@@ -1,9 +1,9 @@
 """One membership of a queue consumer: the records that it has received, and their outcomes.
 
-A session lasts as long as its lease, and ``Queue`` starts a new one after that. It has two tasks.
-One asks the queue's leader for records. Each such request has a *sequence* number, so that it can
-be repeated. The other task *settles* records: it sends their outcomes (accept, release, reject or
-give back), as many in one call as have gathered during the previous call.
+A session lasts as long as its lease, and ``AsyncQueue`` starts a new one after that. It has two
+tasks. One asks the queue's leader for records. Each such request has a *sequence* number, so that
+it can be repeated. The other task *settles* records: it sends their outcomes (accept, release,
+reject or give back), as many in one call as have gathered during the previous call.
 
 A call that accepts jobs first waits for their *outputs*: the records that their handlers may have
 produced, or without a handler those of the whole client. If one was lost, the job runs again.

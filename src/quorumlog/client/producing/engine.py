@@ -61,7 +61,7 @@ class AddedChunk(NamedTuple):
 
 
 class ProducerEngine:
-    """The state of one producer. ``Producer``, ``SyncProducer`` and the client call it, in the
+    """The state of one producer. ``AsyncProducer``, ``Producer`` and the client call it, in the
     event loop unless a method says otherwise.
 
     Attributes:

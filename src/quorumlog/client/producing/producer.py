@@ -64,7 +64,7 @@ nothing else would send nothing until the buffer is full."""
 
 @subclassable
 @dataclass(frozen=True, slots=True)
-class SubmittedRun:
+class AsyncSubmittedRun:
     """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a
     list of them.
 
@@ -76,9 +76,9 @@ class SubmittedRun:
     acknowledged: "asyncio.Future[RunMetadata]"
 
 
-class Producer(KeepsFormerNames, Generic[V]):
+class AsyncProducer(KeepsFormerNames, Generic[V]):
     """A producer for one topic, for asyncio. ``AsyncClient.producer`` returns it. Use it in one
-    event loop. In annotations, prefer the name ``AsyncProducer`` to ``Producer``.
+    event loop.
 
     - ``send`` waits for one record. Begin with it.
     - ``send_many`` waits for the records of an iterable, and is the fastest.
@@ -134,7 +134,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._turn_end_bytes = 0
         """At this size of the buffer, ``produce`` lets the event loop run."""
 
-    async def __aenter__(self) -> "Producer[V]":
+    async def __aenter__(self) -> "AsyncProducer[V]":
         return self
 
     async def __aexit__(
@@ -313,7 +313,7 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     async def submit_many(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
-    ) -> list[SubmittedRun]:
+    ) -> list[AsyncSubmittedRun]:
         """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
         each chunk of them.
 
@@ -329,7 +329,7 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     async def _submit_runs(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
-    ) -> AsyncIterator[SubmittedRun]:
+    ) -> AsyncIterator[AsyncSubmittedRun]:
         """Like :meth:`submit_many`, but yield each chunk when it is queued. So a caller that is
         interrupted knows which records are queued."""
         span = hooks.NO_SPAN if self._tracer is None else self._tracer.send(self.topic)
@@ -340,7 +340,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             async for chunk in self._engine.add_many(items, partition):
                 if self._tracer is not None:
                     parts.add(chunk.future)
-                yield SubmittedRun(chunk.positions, chunk.future)
+                yield AsyncSubmittedRun(chunk.positions, chunk.future)
         except (Exception, asyncio.CancelledError) as error:
             failure = error
             raise
@@ -447,7 +447,7 @@ class Producer(KeepsFormerNames, Generic[V]):
 class BulkSend(Generic[V]):
     """One ``send_many`` call: :meth:`add` its records in several parts, then :meth:`finish`."""
 
-    def __init__(self, producer: Producer[V], partition: int | None) -> None:
+    def __init__(self, producer: AsyncProducer[V], partition: int | None) -> None:
         self._producer = producer
         self._partition = partition
         self._pending: deque[asyncio.Future[RunMetadata]] = deque()

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
-from quorumlog.client.events.topic_reader import TopicReader
+from quorumlog.client.events.topic_reader import AsyncTopicReader
 from quorumlog.errors import TimedOut
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.reading import EncodedRecords
@@ -46,7 +46,7 @@ class EventStream:
 
     def __init__(
         self,
-        reader: TopicReader,
+        reader: AsyncTopicReader,
         topic_id: TopicId,
         chosen: EventFilter,
         memory: ResponseMemory,

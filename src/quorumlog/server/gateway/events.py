@@ -10,7 +10,7 @@ from quorumlog.api.serving import holds
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.events.topic_log import AsyncTopicLog
-from quorumlog.client.events.topic_reader import TopicReader
+from quorumlog.client.events.topic_reader import AsyncTopicReader
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -175,7 +175,7 @@ class EventCalls:
                 raise TopicRecreated(topic, text_of(TopicId(cursor.topic_id)), topic_id)
         return log
 
-    async def _open_reader(self, request: pb.ReadEventsRequest) -> tuple[TopicReader, TopicId]:
+    async def _open_reader(self, request: pb.ReadEventsRequest) -> tuple[AsyncTopicReader, TopicId]:
         start: Start = "latest" if request.latest else "earliest"
         if request.HasField("position"):
             start = request.position

@@ -9,7 +9,7 @@ from typing import Final
 from quorumlog._base.runtime.pool import Pool
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.paged_calls import PagedCalls
-from quorumlog.client.producing.producer import Producer
+from quorumlog.client.producing.producer import AsyncProducer
 from quorumlog.protocol.topic_id import TopicId, text_of
 from quorumlog.server.http.limits import CALL_TIMEOUT_S
 
@@ -22,11 +22,11 @@ class Session:
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.pages = PagedCalls(client, CALL_TIMEOUT_S)
-        self.producers: Pool[tuple[str, TopicId], Producer[bytes | None]] = Pool(
-            self._new_producer, Producer.abort, _IDLE_PRODUCERS
+        self.producers: Pool[tuple[str, TopicId], AsyncProducer[bytes | None]] = Pool(
+            self._new_producer, AsyncProducer.abort, _IDLE_PRODUCERS
         )
 
-    def _new_producer(self, topic: tuple[str, TopicId]) -> Producer[bytes | None]:
+    def _new_producer(self, topic: tuple[str, TopicId]) -> AsyncProducer[bytes | None]:
         """Return a producer for a topic's name and id. Without the id, it would use the partitions
         of a deleted topic for keys."""
         name, id = topic
