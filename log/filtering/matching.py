@@ -30,9 +30,6 @@ from quorumlog.log.format.batch import (
     Batch,
     BatchHeader,
     Kind,
-    gap_batch,
-    iterate_batches,
-    join_batches,
 )
 from quorumlog.log.format.compression import decompress, inflate, shrink_like
 from quorumlog.log.format.kafka.work import WorkMeter, at_once
@@ -182,27 +179,6 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
     keyed, numbers = versions_of(batch) if message.key_versions else ([], ())
     versions = {record.delta: version for record, version in zip(keyed, numbers, strict=False)}
     return list(_encoded(header, range(header.record_count), kept, versions))
-
-
-def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None) -> bytes:
-    """The batches of a response. If an older node has ignored the filter, it is applied here.
-
-    A client, or a node that relays a fetch, calls this with the leader's response. ``is_filtered``
-    is the field of that response which says that the leader has applied ``wanted``.
-
-    Raises ProtocolError if a batch is damaged, and the errors of ``matching``.
-    """
-    if wanted is None or is_filtered:
-        return data
-    batches: list[Batch] = []
-    for batch in iterate_batches(data):
-        header = batch.header
-        # A gap takes the place of a batch without matches, so that the reader gets past its
-        # offsets.
-        batches += matching(batch, wanted) or [
-            gap_batch(header.index, 1, header.base_offset, header.record_count, header.term, 0)
-        ]
-    return join_batches(batches)
 
 
 def _parse_times(body: Buffer) -> "TimesBatch":

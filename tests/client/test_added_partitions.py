@@ -14,7 +14,6 @@ from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
 
 KEYS = [b"key-%d" % number for number in range(40)]
-RELEASES = pytest.mark.parametrize("checks_ids", [True, False], ids=["0.2", "0.1"])
 
 
 @pytest.mark.long
@@ -48,14 +47,9 @@ async def test_keyed_appends_use_added_partitions() -> None:
 
 
 @pytest.mark.long
-@RELEASES
-def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
-    checks_ids: bool,
-) -> None:
+def test_a_producer_finds_added_partitions_in_time_without_acknowledgements() -> None:
     async def scenario(pause_s: float) -> None:
         cluster = HookedCluster()
-        if not checks_ids:
-            cluster.hide_topic_ids()
         cluster.add_topic("t")
         async with client_of(cluster) as client, client.producer("t") as producer:
             await producer.send(b"v", key=b"k")
@@ -63,8 +57,6 @@ def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
             added_s = asyncio.get_running_loop().time()
             while asyncio.get_running_loop().time() <= added_s + 2 * LAYOUT_AGE_S:
                 await asyncio.sleep(pause_s)
-                if not checks_ids:
-                    await producer.send(b"v", key=b"k")
             for key in KEYS:
                 assert (await producer.send(b"v", key=key)).partition == partition_of_key(key, 8)
 
@@ -124,15 +116,12 @@ async def test_a_record_is_sent_if_no_node_reports_the_number_of_partitions() ->
 
 
 @pytest.mark.long
-@RELEASES
 @pytest.mark.parametrize("start", ["earliest", "latest"])
 @simulated
 async def test_a_following_consumer_reads_added_partitions_from_their_first_record(
-    checks_ids: bool, start: str
+    start: str,
 ) -> None:
     cluster = HookedCluster()
-    if not checks_ids:
-        cluster.hide_topic_ids()
     cluster.add_topic("t")
     async with (
         client_of(cluster) as client,

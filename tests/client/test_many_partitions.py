@@ -248,29 +248,24 @@ async def test_batches_before_a_damaged_one_reach_the_program_although_they_fill
         assert [(await anext(consumer)).value for _ in range(2)] == [b"a", b"b"]
 
 
-@pytest.mark.parametrize(("is_older", "calls"), [(False, 3), (True, 6)])
 @simulated
-async def test_offsets_take_one_call_for_each_leader_unless_it_is_older(is_older, calls):
+async def test_offsets_take_one_call_for_each_leader():
     cluster = HookedCluster()
     for partition in cluster.add_topic("t", 6):
         fill(partition, [b"a"] * (partition.number + 1))
-    if is_older:
-        cluster.intercept("ListOffsets", before=lambda _, each: each.ClearField("more_partitions"))
     async with client_of(cluster) as client:
         offsets = await client.offsets("t")
     assert [(at, each.end) for at, each in offsets.items()] == [(at, at + 1) for at in range(6)]
-    assert calls_of(cluster, "ListOffsets") == calls
+    assert calls_of(cluster, "ListOffsets") == 3
 
 
-@pytest.mark.parametrize(("node", "calls"), [("new", 3), ("older", 6), ("full", 6)])
+@pytest.mark.parametrize(("node", "calls"), [("idle", 3), ("full", 6)])
 @simulated
 async def test_a_checkpoint_takes_one_call_for_each_leader_if_possible(node, calls, monkeypatch):
     cluster = HookedCluster()
     for partition in cluster.add_topic("t", 6):
         fill(partition, [b"a"] * 6)
-    if node == "older":
-        cluster.intercept("GetNotes", before=lambda _, each: each.ClearField("more_partitions"))
-    elif node == "full":
+    if node == "full":
         monkeypatch.setattr("quorumlog.api.log_service.PAGE_BYTES", -1)
     async with client_of(cluster) as client:
         await client.commit_checkpoint("t", "c", {at: at for at in range(1, 6)})

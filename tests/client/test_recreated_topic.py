@@ -33,24 +33,16 @@ async def fill(cluster: HookedCluster, word: str, count: int, partition: int = 0
 # ------------------------------------------------------------------------------------ consumers
 
 
-@pytest.mark.parametrize("checks_ids", [True, False], ids=["0.2", "0.1"])
 @simulated
-async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_new_topic(
-    checks_ids: bool,
-) -> None:
+async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_new_topic() -> None:
     cluster = HookedCluster()
-    if not checks_ids:
-        cluster.hide_topic_ids()
     cluster.add_topic("t")
     await fill(cluster, "old", 6)
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         for _ in range(6):
             await anext(consumer)
         cluster.recreate("t")
-        if checks_ids:
-            await fill(cluster, "new", 9)
-        else:
-            cluster.break_streams()  # release 0.1 does not end them with TopicRecreated
+        await fill(cluster, "new", 9)
         with pytest.raises(TopicRecreated, match="create a new consumer"):
             async with asyncio.timeout(2 * LAYOUT_CHECK_S + 1):
                 await anext(consumer)
@@ -59,7 +51,7 @@ async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_n
         with pytest.raises(TopicRecreated):
             await consumer.seek(0, "earliest")
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
-        assert [record.value async for record in consumer][:1] == ([b"new 0"] if checks_ids else [])
+        assert [record.value async for record in consumer][:1] == [b"new 0"]
 
 
 def test_a_consumer_distinguishes_a_deleted_from_a_recreated_topic() -> None:
@@ -327,18 +319,10 @@ async def test_records_for_a_partition_that_the_new_topic_does_not_have_fail() -
         assert (await producer.send(b"new", key=b"any")).partition == 0
 
 
-@pytest.mark.parametrize(
-    ("named", "checks_ids"),
-    [("token", True), ("id", True), ("token", False)],
-    ids=["token", "id", "token-0.1"],
-)
+@pytest.mark.parametrize("named", ["token", "id"])
 @simulated
-async def test_a_producer_with_a_fencing_token_does_not_write_to_the_new_topic(
-    named: str, checks_ids: bool
-) -> None:
+async def test_a_producer_with_a_fencing_token_does_not_write_to_the_new_topic(named: str) -> None:
     cluster = HookedCluster()
-    if not checks_ids:
-        cluster.hide_topic_ids()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         producer = client.producer(

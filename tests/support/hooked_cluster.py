@@ -149,20 +149,6 @@ class HookedCluster:
                     return result
         return None
 
-    def hide_topic_ids(self):
-        """Drop the topic ids, partition counts and offers of Tail, which release 0.1 lacks."""
-
-        def hide(address, message):
-            for field, value in message.ListFields():
-                is_id = isinstance(message, pb.Topic) and field.name == "id"
-                if is_id or field.name in ("topic_id", "topic_partitions", "has_tail"):
-                    message.ClearField(field.name)
-                elif field.name in ("topics", "more") and field.message_type:
-                    for each in value:
-                        hide(address, each)
-
-        self.intercept("*", before=hide, after=hide)
-
     def _produce(self, broker, produce, topic, partition, draft, token, topic_id):
         if not self.produce_script:
             return produce(topic, partition, draft, token, topic_id)

@@ -54,25 +54,14 @@ async def read_slowly(consumer, held, partitions=COUNT):
     return order
 
 
-def ignore_allowances(cluster):
-    cluster.intercept("Consume", before=lambda _, each: each.ClearField("allowance_bytes"))
-    for method in "Consume", "Fetch":
-        cluster.intercept(method, after=lambda _, each: each.ClearField("has_allowance"))
-
-
-@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("follow", [False, True])
 @simulated
-async def test_a_slow_consumer_gets_to_each_partition_within_its_budget(held, follow, is_older):
+async def test_a_slow_consumer_gets_to_each_partition_within_its_budget(held, follow):
     cluster = HookedCluster(nodes=1)
     backlog(cluster.add_topic("t", COUNT))
-    if is_older:
-        ignore_allowances(cluster)
-    streams = cluster.record("Consume")
     async with client_of(cluster) as client, client.consumer("t", follow=follow, **SIZES) as it:
         order = await read_slowly(it, held)
     assert len(set(order[: 2 * COUNT])) == COUNT
-    assert not is_older or len(streams) == 4
 
 
 @simulated

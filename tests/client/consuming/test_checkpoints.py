@@ -5,14 +5,11 @@ import asyncio
 import pytest
 
 from quorumlog import Client
-from quorumlog._released.older_nodes import lacks_call
-from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
-    ProtocolError,
     StaleFencingToken,
     Unavailable,
     UnknownTopic,
@@ -208,18 +205,6 @@ async def test_invalid_tokens_of_commits_and_event_stores_are_refused() -> None:
                 client.event_store("t", fencing_token=token)
         with pytest.raises(InvalidArgument, match="has no checkpoint"):
             client.consumer("t", fencing_token=1)
-
-
-@simulated
-async def test_a_node_of_release_0_1_does_not_store_a_commit_with_a_token() -> None:
-    cluster = HookedCluster()
-    cluster.add_topic("t")
-    method = LOG_SERVICE + "SetFencedCheckpoint"
-    cluster.fail("SetFencedCheckpoint", lacks_call("node1:7400", method))
-    async with client_of(cluster) as client:
-        with pytest.raises(ProtocolError, match=r"SetFencedCheckpoint needs release 0\.2"):
-            await client.commit_checkpoint("t", "a", {0: 0}, fencing_token=1)
-        assert await client.checkpoints("t") == {}
 
 
 def test_the_synchronous_client_passes_fencing_tokens() -> None:

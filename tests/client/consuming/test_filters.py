@@ -11,13 +11,10 @@ from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
-@pytest.mark.parametrize("is_older", [False, True])
 @simulated
-async def test_consumers_agree_with_the_model(is_older):
-    cluster, rng, count = HookedCluster(), Random(is_older), 0
+async def test_consumers_agree_with_the_model():
+    cluster, rng, count = HookedCluster(), Random(0), 0
     cluster.add_topic("t")
-    if is_older:
-        cluster.intercept("Consume", before=lambda address, request: request.ClearField("filter"))
     async with client_of(cluster) as client:
         for _ in range(15):
             await client.append_at("t", 0, count, batch := some_records(rng))

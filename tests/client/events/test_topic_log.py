@@ -26,7 +26,7 @@ async def test_a_subscription_that_is_abandoned_sends_no_more_requests(polls: bo
     cluster = HookedCluster(nodes=1)
     sent = cluster.record("*")
     if polls:
-        cluster.fail("ConsumeSelected", ProtocolError("release 0.2 lacks the method"), times=1000)
+        cluster.fail("ConsumeSelected", ProtocolError("the stream is broken"), times=1000)
     async with client_of(cluster) as client:
         store = await store_with_an_event(client)
         with pytest.raises(TimeoutError):

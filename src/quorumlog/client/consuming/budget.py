@@ -35,8 +35,6 @@ _MAX_PARTS: Final = 8
 _IN_FLIGHT_SHARE: Final = 0.6
 """With this much of the budget in flight, a node gets no further call. These bytes cost twice,
 because the allocator keeps gRPC's buffers after the pages have copied them."""
-_FIRST_CALLS: Final = 4
-"""The calls to a node before its first response, because it may ignore their allowances."""
 
 
 Pauser = Literal["program", "work"]
@@ -53,12 +51,10 @@ class NodeCalls:
     """The calls of one consumer to one node.
 
     Attributes:
-        has_allowance: whether the node observes allowances. None before its first response.
         unanswered: the number of calls that have failed without an answer.
     """
 
     def __init__(self) -> None:
-        self.has_allowance: bool | None = None
         self.running = self.unanswered = 0
         self.waiting: deque[_Waiter] = deque()
 
@@ -100,11 +96,6 @@ class Budget:
         """A response of this size has not fit its allowance. Others may be as large."""
         self._response_bytes = max(self._response_bytes, size_bytes)
 
-    def note_node(self, address: str, *, has_allowance: bool) -> None:
-        if self.nodes[address].has_allowance != has_allowance:
-            self.nodes[address].has_allowance = has_allowance
-            self._grant()
-
     def _ahead_bytes(self) -> int:
         """One reader's part of what the program will need soon."""
         now_s = asyncio.get_running_loop().time()
@@ -142,8 +133,6 @@ class Budget:
         serves_paused = self._paused_bytes < self._limit_bytes // 4
         firsts: dict[NodeCalls, _Waiter] = {}
         for node in self.nodes.values():
-            if node.has_allowance is None and node.running >= _FIRST_CALLS:
-                continue
             for waiter in node.waiting:
                 if (serves_paused or not waiter.account.is_paused) and not waiter.granted.done():
                     firsts[node] = waiter

@@ -15,7 +15,6 @@ from quorumlog.client.routing.leader_calls import PARALLEL_CALLS, LeaderCalls
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import ProtocolError
-from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -51,10 +50,8 @@ class FetchedPages(NamedTuple):
         from quorumlog.log.format.page import pages_of
 
         topic, partition, offset = request.topic, request.partition, request.start.offset
-        wanted = ReadFilter.in_request(request)
-        data = filtered_response(response.batches, response.is_filtered, wanted)
         try:
-            pages = list(pages_of(data, offset))
+            pages = list(pages_of(response.batches, offset))
         except ProtocolError as error:
             raise error_in(topic, partition, error) from error
         if metrics is not None and any(pages):

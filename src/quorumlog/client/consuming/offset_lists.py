@@ -37,14 +37,13 @@ class OffsetLists:
     ) -> dict[int, pb.ListOffsetsResponse]:
         """Return the response for each partition, in the order of ``starts``. Raises as
         :meth:`find`."""
-        found = await self._leader_calls.ask_leaders(
+        return await self._leader_calls.ask_leaders(
             self._topic,
             {at: start_message(start).SerializeToString() for at, start in starts.items()},
             lambda partition, others: self.find(
                 partition, starts[partition], others, records_before
             ),
         )
-        return {at: _counted_back(each, records_before) for at, each in found.items()}
 
     async def find(
         self,
@@ -65,7 +64,7 @@ class OffsetLists:
             more_partitions=more_partitions,
             records_before=records_before,
         )
-        return _counted_back(await self._call(partition, request), records_before)
+        return await self._call(partition, request)
 
     async def unread(
         self, partition: int, listed: pb.ListOffsetsResponse, positions: Collection[int]
@@ -105,10 +104,3 @@ class OffsetLists:
         except OffsetOutOfRange as error:
             error.topic, error.partition = self._topic, partition
             raise
-
-
-def _counted_back(found: pb.ListOffsetsResponse, count: int) -> pb.ListOffsetsResponse:
-    """A node before release 0.5 ignores ``records_before``, so offsets are counted instead."""
-    if count and not found.is_counted:
-        found.offset, found.is_counted = max(found.offset - count, found.log_start_offset), True
-    return found

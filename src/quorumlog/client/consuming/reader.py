@@ -52,7 +52,6 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.log.format.page import pages_of
@@ -179,8 +178,6 @@ class PartitionReader(Generic[V]):
         self._max_unread_bytes = (
             min(options.prefetch_bytes, SLOW_PREFETCH_BYTES) + tail.MAX_UNREAD_BYTES
         )
-        self._node_has_tail = False
-        """Whether the last response has offered the shared stream."""
         self._subscribed_at = ""
         """The node of its last subscription to a shared stream."""
         self._is_in_fetch = False
@@ -449,8 +446,7 @@ class PartitionReader(Generic[V]):
                 _log.warning(
                     "position_beyond_end", partition=where, position=error.offset, end=error.end
                 )
-            # Or it runs release 0.1 and has another topic of this name, so the next attempt asks
-            # the cluster.
+            # The next attempt asks the cluster for the leader.
             self._services.routes.forget(self.topic)
             return
         if address:
@@ -480,7 +476,7 @@ class PartitionReader(Generic[V]):
             if is_one_of_many and not (is_behind or has_returned or self.account.is_paused):
                 await self._read_shared_stream(address)
             while await self._catch_up(address):
-                if not (self._node_has_tail and await self._read_shared_stream(address)):
+                if not await self._read_shared_stream(address):
                     await self._read_own_stream(address)
 
     async def _catch_up(self, address: str) -> bool:
@@ -510,7 +506,7 @@ class PartitionReader(Generic[V]):
                         silence = self._silence_of(address)
                         self._services.routes.failed(self.topic, self.partition, address, silence)
                         return False
-                    needs_fetch = node.has_allowance is False or self.options.events is not None
+                    needs_fetch = self.options.events is not None
                     # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
                     read = self._fetch if needs_fetch and not is_retry else self._consume
                     if await read(address, size_bytes) and not self._polls:
@@ -532,21 +528,17 @@ class PartitionReader(Generic[V]):
             response = await self._receive(stream, address)
             if response is None:
                 raise Unavailable(f"{address} ended the stream")
-            self._budget.note_node(address, has_allowance=response.has_allowance)
             while response is not None and self._accept(response) and not self.ended:
                 self._budget.note_withheld(response.withheld_bytes)
                 if self._has_caught_up(response):
                     return True
-                if not response.has_allowance and response.batches:
-                    break
                 response = await self._receive(stream, address)
             return False
         finally:
             stream.cancel()
 
     async def _fetch(self, address: str, allowance_bytes: int) -> bool:
-        """As :meth:`_consume`, for ``EventReads``, and for a node before release 0.6, whose stream
-        would not end."""
+        """As :meth:`_consume`, for ``EventReads``."""
         # Half, because a response is copied while it is decoded, and these can be large.
         size_bytes = min(max(allowance_bytes // 2, self.options.max_bytes), MAX_MESSAGE_BYTES)
         request = self._fetch_request(size_bytes)
@@ -558,7 +550,6 @@ class PartitionReader(Generic[V]):
                 response = await self._services.nodes.call_once(
                     address, _FETCH, request, pb.FetchResponse, self._silence_limit_s
                 )
-            self._budget.note_node(address, has_allowance=response.has_allowance)
         self._is_in_fetch = False
         is_accepted = self._accept(response)
         if self._searcher is not None:
@@ -582,18 +573,17 @@ class PartitionReader(Generic[V]):
         )
 
     async def _read_own_stream(self, address: str) -> None:
-        """Wait for records with Consume, at a node that lacks or has refused the shared stream."""
+        """Wait for one response with Consume, at a node that has refused the shared stream."""
         self._enter(ReaderState.ON_OWN_STREAM)
         request = self._request(follow=True)
         stream = self._services.nodes.connection(address).stream(_METHOD, pb.FetchResponse, request)
         try:
-            while (response := await self._receive(stream, address)) is not None:
-                if not self._accept_at_end(response) or response.has_tail:
-                    return
-                del response  # the wait may be long, and the pages have a copy
+            response = await self._receive(stream, address)
         finally:
             stream.cancel()
-        raise Unavailable(f"{address} ended the stream")
+        if response is None:
+            raise Unavailable(f"{address} ended the stream")
+        self._accept(response)
 
     async def _receive(
         self, stream: Stream[pb.FetchResponse], address: str
@@ -685,7 +675,6 @@ class PartitionReader(Generic[V]):
         self._progress_s = self._clock.time()
         self._clear_outage()
         self._failures = 0
-        self._node_has_tail = response.has_tail
         self.high_watermark = response.high_watermark
         if self._on_partitions is not None and (partitions := response.topic_partitions):
             self._on_partitions(partitions)
@@ -693,8 +682,6 @@ class PartitionReader(Generic[V]):
             return True
         if not self.account.admits(len(data)):
             return False
-        if options.read_filter is not None:
-            data = filtered_response(data, response.is_filtered, options.read_filter)
         overhead_bytes = 0
         try:
             for page in pages_of(data, self._fetched_offset, options.end):

@@ -6,9 +6,9 @@ fetched all new batches, every append would be sent and decoded thousands of tim
 *slot*, in which the feed collects them. ``AsyncTopicReader`` (``events/topic_reader.py``) reads it.
 
 The node sends only the batches that one of the selectors matches (``ConsumeSelected``), and only
-those readers are woken. While there is no such stream, as with a node of release 0.2, the feed
-reads all new batches once for all readers (``pull_reader.py``). These reads also find the leader,
-choose a follower and report final errors.
+those readers are woken. Before the first stream and after a broken one, the feed reads all new
+batches once for all readers (``pull_reader.py``). These reads also find the leader, choose a
+follower and report final errors.
 """
 
 import asyncio
@@ -31,9 +31,8 @@ from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.format.batch import Kind, iterate_batches
-from quorumlog.log.format.indexed import TAGS
 from quorumlog.log.key_index.reading import EncodedRecords
-from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorIndex, TagSelector
+from quorumlog.log.key_index.selectors import AnySelector, SelectorIndex, TagSelector
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
@@ -49,11 +48,6 @@ _POLL_S: Final = 5.0
 _RECORD_OVERHEAD_BYTES: Final = 500
 _RETRY_S: Final = (0.05, 30.0)
 """The first and the longest time between two streams."""
-
-_ALL_EVENTS: Final = Selector(b"", is_prefix=True)
-_UNUSED: Final = Selector(b"", header=TAGS)
-"""A node before release 0.8 ignores tags, and adds the first of these instead. It removes only the
-second, because other slots with tags may still need all events."""
 
 
 class Slot:
@@ -335,11 +329,9 @@ class Feed:
         )
         for selector in [*islice(self._changed, _SELECTORS_PER_REQUEST)]:
             del self._changed[selector]
-            is_added = selector in self._selectors
-            listed = request.add if is_added else request.remove
+            listed = request.add if selector in self._selectors else request.remove
             if isinstance(selector, TagSelector):
-                substitute = _ALL_EVENTS if is_added else _UNUSED
-                listed.add(tags=selector.tags, types=selector.types, **substitute._asdict())
+                listed.add(tags=selector.tags, types=selector.types)
             else:
                 listed.add(**selector._asdict())
         return request

@@ -1,7 +1,7 @@
 """The calls of ``client.group`` that differ for a queue: its dead letters, skips and lost jobs.
 
 To *redrive* dead letters, the queue gets a position in their topic, and the offset up to which it
-reads there. All other changes are calls of ``AlterQueue``, which nodes before release 0.8 refuse.
+reads there. All other changes are calls of ``AlterQueue``.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -19,7 +19,6 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
-    NodeTooOld,
     PermissionDenied,
     Unavailable,
 )
@@ -92,9 +91,8 @@ class QueueAdmin:
         """Returns False if ``dead`` is outdated."""
         if dead.revision and dead.redriven < offsets.start:
             # A trim has discarded these. The queue would count them as lost jobs.
-            with suppress(NodeTooOld):
-                await self._pick(_Request.ACTION_DISCARD, dead, range(dead.redriven, offsets.start))
-                return False
+            await self._pick(_Request.ACTION_DISCARD, dead, range(dead.redriven, offsets.start))
+            return False
         key = f"{keys.REDRIVE}{dead.source}"
         transaction = self._table.transaction().if_revision(key, dead.revision)
         if not dead.revision:  # the first redrive

@@ -131,9 +131,6 @@ class Session:
         self._rng = services.tables.rng
         self.outputs = services.readers.outputs
         self._sequence = 1
-        self._leader_can_postpone = True
-        self._kept: dict[Callable[[], None], asyncio.TimerHandle] = {}
-        """For each job of :meth:`_keep`, what gives it back. The leader limits their number."""
         self._unsent: deque[Settlements] = deque()
         self._sending: Settlements | None = None
         self.has_lost_outcomes = False
@@ -172,8 +169,6 @@ class Session:
             self._is_receiving = False
             self._receiving.cancel()
             self.give_back_all()
-            for give_back in list(self._kept):
-                give_back()
             # Otherwise the records of a request in flight would count as failed attempts.
             self._unsent.append(Settlements(abandoned_sequence=self._sequence))
             self._has_unsent.set()
@@ -199,7 +194,6 @@ class Session:
             if response.is_delivered:
                 sequence = self._sequence
                 self._sequence += 1
-                self._leader_can_postpone = response.can_postpone
                 self.received.extend([(job, sequence) for job in response.jobs[:]])
                 if self._budget is not None:
                     self._budget.add(sequence, response.ByteSize())
@@ -244,10 +238,6 @@ class Session:
         self, job: pb.Job, sequence: int, outcome: Outcome, outputs: JobOutputs | None = None
     ) -> Settlements:
         """Send the outcome soon. Returns the call that it is a part of."""
-        if not self._leader_can_postpone and self._is_receiving and self.error is None:
-            is_postponed = outcome.outcome == pb.Settlement.GIVE_BACK and outcome.delay_ms > 0
-            if is_postponed:
-                return self._keep(job, sequence, outcome.delay_ms / 1000)
         call = self._unsent[-1] if self._unsent else None
         if call is None or call.count >= MAX_OPERATIONS or call.abandoned_sequence:
             call = Settlements()
@@ -264,19 +254,6 @@ class Session:
         key = job.partition, job.is_redriven, sequence, outcome, outputs
         call.offsets.setdefault(key, []).append(job.offset)
         call.count += 1
-        return call
-
-    def _keep(self, job: pb.Job, sequence: int, delay_s: float) -> Settlements:
-        """Give a job back only after its delay, which a leader before release 0.7 would ignore."""
-        place = pb.Job(partition=job.partition, offset=job.offset, is_redriven=job.is_redriven)
-
-        def give_back() -> None:
-            self._kept.pop(give_back).cancel()
-            self.settle(place, sequence, GIVEN_BACK)
-
-        self._kept[give_back] = self.loop.call_later(delay_s, give_back)
-        call = Settlements()
-        call.done.set()
         return call
 
     def _start_settling(self) -> None:
@@ -397,8 +374,6 @@ class Session:
         self.error = error
         self._revoking = self.lease._abandon()
         self.received.clear()
-        while self._kept:
-            self._kept.popitem()[1].cancel()
         self._release_taken()
         self._receiving.cancel()
         self._settling.cancel()

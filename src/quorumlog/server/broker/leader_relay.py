@@ -24,7 +24,6 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
@@ -245,8 +244,9 @@ class LeaderRelay:
         async def remotely(address: str, limit_s: float) -> Fetch:
             request.max_wait_ms = int(wait_s() * 1000)
             found = await self._calls.call(address, "Fetch", request, limit_s)
-            data = filtered_response(found.batches, found.is_filtered, wanted)
-            return Fetch(data, found.next_offset, found.log_start_offset, found.high_watermark)
+            return Fetch(
+                found.batches, found.next_offset, found.log_start_offset, found.high_watermark
+            )
 
         async def locally() -> Fetch:
             read = (topic, partition, offset, max_bytes, wait_s())
