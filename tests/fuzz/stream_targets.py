@@ -5,7 +5,7 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog._shared.net import local_calls
-from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
+from quorumlog._shared.net.framed_stream import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog._shared.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog.errors import OffsetOutOfRange, ProtocolError
 from quorumlog.protocol.surroundings import Surroundings, Terms

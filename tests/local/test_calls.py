@@ -35,7 +35,7 @@ class Echo:
         if value == b"bug":
             raise KeyError
         if value == b"break":
-            self.session.abort()
+            self.session.close()
         if value == b"hang":
             try:
                 await asyncio.Future()

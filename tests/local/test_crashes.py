@@ -87,7 +87,7 @@ class World:
     def client(self, process):
         async def attach(link):
             await until(lambda: self.node and self.process.alive)
-            process.on_death(lambda: self.loop.call_outside(0, link.abort))
+            process.on_death(lambda: self.loop.call_outside(0, link.close))
             self.process.on_death(lambda: self.loop.call_outside(0, link.connection_lost, None))
             session = NodeSession(self.node, self.process)
             self.loop.spawn(self.process, serve_link(session, link), "session")

@@ -77,17 +77,19 @@ class ClientLink(Link):
         self.is_leaving = False
         self.read_key_now: ReadKeyNow | None = None
         self.has_sent = asyncio.Event()
-        self._unsent: dict[int, bytes] = {}
+        self._unsent: dict[int, list[calls.Frame]] = {}
         """The frames that wait for the connection, by call. A call that is cancelled before then
         is never sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if self.transport is not None and self._unsent:
-            self.transport.write(b"".join(self._unsent.values()))
-            self._unsent.clear()
+        unsent, self._unsent = self._unsent, {}
+        for frames in unsent.values():
+            for frame in frames:
+                self.send(*frame)
 
     def connection_lost(self, error: Exception | None) -> None:
+        super().connection_lost(error)
         self.end(Unavailable("the connection to the store has ended"))
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
@@ -97,7 +99,8 @@ class ClientLink(Link):
         elif kind == calls.CANCEL:
             self._unsent.pop(call, None)
         else:
-            self._unsent[call] = self._unsent.get(call, b"") + calls.frame(kind, call, payload)
+            calls.check_size(payload)
+            self._unsent.setdefault(call, []).append((kind, call, payload))
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Pass a frame of the node to its call. A frame for a call that has ended is dropped."""
@@ -367,7 +370,7 @@ async def _run(attach: _Attach, link: ClientLink) -> None:
                 error._prevents_connection = True
             link.end(advise_locally(error))
     finally:
-        link.abort()
+        link.close()
         link.connection_lost(None)
 
 

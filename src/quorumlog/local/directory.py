@@ -368,7 +368,7 @@ class _Clients:
         if self._finishing is not None:
             self._finishing.cancel()
             self._finishing = None
-            self._sessions.pop().abort()  # its client need not wait any more
+            self._sessions.pop().close()  # its client need not wait any more
         session = _Client(self._node.services.methods, self, may_write=may_write)
         session.before_sending = self._before_sending
         session.watch = self.watch
@@ -414,7 +414,7 @@ class _Clients:
             self._finishing = start_task(self._finish())
         else:
             self._sessions -= {session}
-            session.abort()
+            session.close()
             if not self._stop.is_set():
                 self.hand_over_if_unwanted()
 

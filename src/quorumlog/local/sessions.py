@@ -64,7 +64,7 @@ class Session(Link):
     def __init__(
         self,
         methods: Mapping[str, Method],
-        on_leave: Callable[["Session"], None] = Link.abort,
+        on_leave: Callable[["Session"], None] = Link.close,
         *,
         may_write: bool = True,
     ) -> None:
@@ -77,35 +77,34 @@ class Session(Link):
         """The tasks of all open calls, by the number of the call."""
         self._streams: dict[int, Messages] = {}
         """The messages of those open calls that are streams."""
-        self._drained: asyncio.Future[None] | None = None
-        """Exists while the buffer for responses is full."""
+        self._on_drained: list[Callable[[], None]] = []
 
     @property
     def has_unary_calls(self) -> bool:
         return len(self._tasks) > len(self._streams)
 
     def connection_lost(self, error: Exception | None) -> None:
+        super().connection_lost(error)
         self._note_drained()
         self._leave()
 
     def pause_writing(self) -> None:
         """Stop reading requests while the buffer for responses is full. Otherwise a client that
         reads no responses could fill the memory of the node."""
-        self._drained = asyncio.get_running_loop().create_future()
-        if self.transport is not None:
-            self.transport.pause_reading()
+        super().pause_writing()
+        self.set_reading(False)
 
     def resume_writing(self) -> None:
+        super().resume_writing()
         self._note_drained()
-        if self.transport is not None and not self.transport.is_closing():
-            self.transport.resume_reading()
+        self.set_reading(True)
 
     def when_drained(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the client has taken most responses, or has gone."""
-        if self._drained is None:
+        if self.is_writable:
             callback()
         else:
-            self._drained.add_done_callback(lambda _: callback())
+            self._on_drained.append(callback)
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle one frame from the client."""
@@ -136,16 +135,16 @@ class Session(Link):
             await asyncio.wait(self._tasks.values())
 
     def _note_drained(self) -> None:
-        if self._drained is not None:
-            self._drained.set_result(None)
-            self._drained = None
+        for callback in self._on_drained:
+            asyncio.get_running_loop().call_soon(callback)
+        self._on_drained.clear()
 
     async def _send_on(self, stream: Messages, message: bytes) -> None:
         """Return only when a large message has left, because the credits of all streams together
         are no limit for the buffer."""
         await stream.send(message)
-        if self._drained is not None and len(message) > UNCOUNTED_BYTES:
-            await asyncio.wait([self._drained])
+        if not self.is_writable and len(message) > UNCOUNTED_BYTES:
+            await self.drain()
 
     def _is_refused(self, kind: int, call: int) -> bool:
         """Refuse a frame with a request if the directory is no longer in its place, and return
@@ -156,7 +155,7 @@ class Session(Link):
         if refusal is None:
             return False
         if kind == calls.MESSAGE:
-            self.abort()  # an error would deny the earlier requests of the stream too
+            self.close()  # an error would deny the earlier requests of the stream too
         else:
             self.send(calls.ERROR, call, calls.encode_error(refusal))
         return True

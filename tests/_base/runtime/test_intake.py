@@ -9,8 +9,8 @@ import pytest
 
 from quorumlog._base.runtime import intake as intake_module
 from quorumlog._base.runtime.intake import LARGE_BYTES, PERMIT_S, Intake
+from quorumlog._shared.net.framed_stream import length_prefix
 from quorumlog._shared.net.tcp_streams.connection import TcpConnection
-from quorumlog._shared.net.tcp_streams.framing import length_prefix
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.brokers import Brokers
 from support.kafka_wire import batch_of, produce_request, session_of
@@ -66,7 +66,7 @@ async def test_connections_read_large_messages_only_with_a_permit(way, monkeypat
                 group.create_task(loop.sock_sendall(other, sent))
                 group.create_task(receive_all(connection, way, received[connection]))
             await until(lambda: intake.waiting == 4)
-            assert not any(each._transport.is_reading() for each in received)
+            assert not any(each.transport.is_reading() for each in received)
             assert list(received.values()) == [messages[:1]] * 4
             permit.close()
             await until(lambda: list(received.values()) == [messages] * 4)

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from quorumlog._shared.net.framed_stream import PREFIX_BYTES, length_prefix
 from quorumlog._shared.net.tcp_streams.connection import TcpConnection
-from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, length_prefix
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.server.access.callers import LOCAL_CALLER
@@ -15,13 +15,23 @@ from support.handler_calls import settle
 from support.requests import produce
 
 
+class Switched(TcpConnection):
+    """Stands for a ``SwitchingStream`` that has moved to this connection."""
+
+    def send_now(self, message):
+        if not self.is_writable:
+            return False
+        self.write(message)
+        return True
+
+
 class Socket(asyncio.Transport):
     """The transport of the node's connection, which collects the ids of the responses."""
 
     def __init__(self):
         super().__init__()
         self.ids = []
-        self.connection = TcpConnection(MAX_MESSAGE_BYTES)
+        self.connection = Switched(MAX_MESSAGE_BYTES)
         self.connection.connection_made(self)
 
     def arrive(self, *messages):

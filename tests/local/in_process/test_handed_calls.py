@@ -83,7 +83,7 @@ def test_a_load_has_all_pages_of_a_long_stream(store):
 def test_calls_continue_on_the_next_connection(client, store):
     connector = connector_of(client)
     link = connector._link
-    client._background.call(link.abort)
+    client._background.call(link.close)
     wait_for("the end of the connection", link.ended.is_set)
     assert store.append("s", NewEvent({}, "Used"), expected=store.load("s").version).version == 1
     store.load("s")

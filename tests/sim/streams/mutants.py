@@ -5,8 +5,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._shared.net.framed_stream import PREFIX_BYTES, FramedStream, MessageDecoder
 from quorumlog._shared.net.tcp_streams.connection import TcpConnection
-from quorumlog._shared.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder
 from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog._shared.net.tcp_streams.switching import SWITCH, SwitchingStream
 from quorumlog.api.peers.link import PeerLink
@@ -74,7 +74,8 @@ def _keeps_the_queue(right: Function) -> Function:
 
 def _drops_instead_of_waiting(right: Function) -> Function:
     async def send(self: TcpConnection, message: bytes) -> None:
-        self.send_now(message)
+        if self.is_writable:
+            self.write(message)
 
     return send
 
@@ -167,16 +168,16 @@ MUTANTS: Final = (
     Mutant(
         "no pause of reading",
         TcpConnection,
-        "data_received",
-        _setting("_is_reading", False),
+        "messages_received",
+        _setting("is_reading", False),
         20,
         _wide,
     ),
     Mutant(
-        "reading is not resumed", TcpConnection, "_take", _setting("_is_reading", True), 20, _wide
+        "reading is not resumed", TcpConnection, "_take", _setting("is_reading", True), 20, _wide
     ),
-    Mutant("no pause of writing", TcpConnection, "pause_writing", _nothing, 20, _narrow),
-    Mutant("writing is not resumed", TcpConnection, "resume_writing", _nothing, 20, _narrow),
+    Mutant("no pause of writing", FramedStream, "pause_writing", _nothing, 20, _narrow),
+    Mutant("writing is not resumed", FramedStream, "resume_writing", _nothing, 20, _narrow),
     Mutant(
         "no pause after writelines",
         TcpConnection,
@@ -186,7 +187,7 @@ MUTANTS: Final = (
         _narrow,
     ),
     Mutant("full connection drops", TcpConnection, "send", _drops_instead_of_waiting, 20, _narrow),
-    Mutant("socket stays open", TcpConnection, "close", lambda right: TcpConnection._end, 20),
+    Mutant("socket stays open", FramedStream, "close", lambda right: TcpConnection._end, 20),
     Mutant("split prefix is lost", MessageDecoder, "feed", _before(_forget_split_prefix), 20),
     Mutant("tickets stay", StreamListener, "offering", _keeps_tickets, 20),
 )

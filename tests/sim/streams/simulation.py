@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog._shared.net import framed_stream
 from quorumlog._shared.net.tcp_streams import connection
 from quorumlog.api.peers import link as peer_link
 from quorumlog.api.peers.frames import HEAD_SIZE
@@ -43,7 +44,7 @@ _LIMITS: Final = (
     (peer_link, "MAX_QUEUE_BYTES", _QUEUE_BYTES),
     (peer_link, "MAX_FRAME_BYTES", _FRAME_BYTES),
     (connection, "MAX_UNREAD_BYTES", _UNREAD_BYTES),
-    (connection, "_COPIED_BYTES", 100),
+    (framed_stream, "_COPIED_BYTES", 100),
 )
 """The limits of the product, made so small that short messages reach them."""
 

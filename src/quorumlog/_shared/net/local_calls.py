@@ -1,7 +1,7 @@
 """Many calls on one connection within a machine, without gRPC, which does not survive a fork.
 
-The messages are those of gRPC. A frame has a length (``tcp_streams/framing.py``), a kind (u8), the
-number of its call (u64), and a payload:
+The messages are those of gRPC. A frame is one message of a framed stream (``framed_stream.py``). It
+has a kind (u8), the number of its call (u64), and a payload:
 
     kind     sent by  payload
     HELLO    node     ``PROTOCOL``. It is the first frame, or an ERROR is
@@ -14,7 +14,7 @@ number of its call (u64), and a payload:
     CREDIT   both     u32: this many bytes of a stream were read
     LEAVE    client   none. The node closes the connection when it has released what it can
 
-With these, a node hands its directory over (docs/design/embedded.md). Release 0.3 ignores them.
+With these, a node hands its directory over (docs/design/embedded.md).
 
     kind       sent by  payload
     TERMS      node     ``Terms``, in one write with the HELLO
@@ -35,9 +35,9 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from copy import copy
-from typing import Final, cast
+from typing import Final
 
-from quorumlog._shared.net.tcp_streams.framing import MessageDecoder
+from quorumlog._shared.net.framed_stream import FramedStream, MessageDecoder, length_prefix
 from quorumlog.errors import InvalidArgument, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
@@ -52,7 +52,7 @@ WINDOW_BYTES: Final = 1024 * 1024
 up no other call."""
 
 _HEAD: Final = struct.Struct("<BQ")
-_PREFIXED_HEAD: Final = struct.Struct("<IBQ")
+_BUFFERED_BYTES: Final = 64 * 1024
 _MESSAGE_COST: Final = 64
 """Counts in the window for each message, so that empty ones are limited too."""
 
@@ -68,25 +68,27 @@ def check_size(payload: bytes) -> None:
 
 
 def frame(kind: int, call: int = 0, payload: bytes = b"") -> bytes:
+    """Encode a frame for a socket that has no :class:`Link`."""
     check_size(payload)
-    return _PREFIXED_HEAD.pack(_HEAD.size + len(payload), kind, call) + payload
+    return length_prefix(_HEAD.size + len(payload)) + _HEAD.pack(kind, call) + payload
+
+
+def _decoder() -> MessageDecoder:
+    return MessageDecoder(_HEAD.size + MAX_MESSAGE_BYTES, min_message_bytes=_HEAD.size)
 
 
 class FrameDecoder:
-    """A parser that cuts the bytes of a connection into frames."""
+    """Cuts the bytes of a socket that has no :class:`Link` into frames."""
 
     def __init__(self) -> None:
-        self._messages = MessageDecoder(_HEAD.size + MAX_MESSAGE_BYTES)
+        self._messages = _decoder()
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that ``data`` completes. Raises ProtocolError."""
-        try:
-            return [
-                (*_HEAD.unpack_from(message), message[_HEAD.size :])
-                for message in self._messages.feed(data)
-            ]
-        except struct.error as error:
-            raise ProtocolError("a frame is shorter than its header") from error
+        return [
+            (*_HEAD.unpack_from(message), message[_HEAD.size :])
+            for message in self._messages.feed(data)
+        ]
 
 
 def encode_error(error: QuorumlogError) -> bytes:
@@ -171,40 +173,30 @@ class Messages:
         self.fail(Unavailable("the stream is cancelled"))
 
 
-class Link(asyncio.Protocol):
-    """One side of a connection.
+class Link(FramedStream):
+    """One side of a connection, which all calls of a client share.
 
     The subclasses are ``ClientLink`` (``client/local_transport.py``) and the node's ``Session``
     (``local/sessions.py``). They implement :meth:`arrived`, and set the event ``ended``.
     """
 
     def __init__(self) -> None:
-        self.transport: asyncio.Transport | None = None
+        super().__init__(_decoder(), buffered_bytes=_BUFFERED_BYTES)
         self.ended = asyncio.Event()
         self.pass_frame: Callable[[int, int, bytes], None] | None = None
         """Takes the frames without encoding, if the other side is in this process."""
-        self._decoder = FrameDecoder()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        try:
-            for kind, call, payload in self._decoder.feed(data):
-                self.arrived(kind, call, payload)
-        except ProtocolError:
-            self.abort()
+    def messages_received(self, messages: list[bytes]) -> None:
+        for message in messages:
+            kind, call = _HEAD.unpack_from(message)
+            self.arrived(kind, call, message[_HEAD.size :])
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle a frame. ProtocolError ends the connection."""
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
-        if self.pass_frame is not None:
-            check_size(payload)
+        check_size(payload)
+        if self.pass_frame is None:
+            self.write(payload, _HEAD.pack(kind, call))
+        else:
             self.pass_frame(kind, call, payload)
-        elif self.transport is not None and not self.transport.is_closing():
-            self.transport.write(frame(kind, call, payload))
-
-    def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()

@@ -17,14 +17,14 @@ a short program would never reach an interval, so it does this work before it st
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorumlog._base.runtime.cached_reads import WouldBlock
 from quorumlog._base.runtime.cancellation import finish
 from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog._base.runtime.tasks import start_task
 from quorumlog._base.signal_handlers import reraise_interruption
-from quorumlog._shared.net.local_calls import FrameDecoder, Link
+from quorumlog._shared.net.local_calls import Link
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
@@ -177,7 +177,7 @@ class InProcessNode:
         if opened is self._open:
             self._is_usable = False
             for session in self._sessions:
-                session.abort()
+                session.close()
 
     async def _leave(self, session: Session) -> None:
         await session.end_calls()
@@ -297,11 +297,6 @@ class _PipeEnd(asyncio.Transport):
         self._own.pass_frame = self._pass_frame
         self._own.connection_made(self)
 
-    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
-        """Pass the frames that were encoded while they waited for the connection."""
-        for kind, call, payload in FrameDecoder().feed(bytes(data)):
-            self._pass_frame(kind, call, payload)
-
     def _pass_frame(self, kind: int, call: int, payload: bytes) -> None:
         if self._is_closing:
             return
@@ -318,7 +313,10 @@ class _PipeEnd(asyncio.Transport):
         except Exception as error:
             reraise_interruption(error)
             _log.error("frame_failed", error=error_text(error), exc_info=error)
-            self._other.abort()
+            self._other.close()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """A frame is passed on at once, so there is no buffer."""
 
     def get_write_buffer_size(self) -> int:
         return 0
@@ -330,7 +328,7 @@ class _PipeEnd(asyncio.Transport):
         if not self._is_closing:
             self._is_closing = True
             asyncio.get_running_loop().call_soon(self._own.connection_lost, None)
-            self.call_other(self._other.abort)
+            self.call_other(self._other.close)
 
     def call_other(self, function: Callable[..., object], *arguments: object) -> None:
         try:

@@ -11,8 +11,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog._shared.net import channels
+from quorumlog._shared.net.framed_stream import length_prefix
 from quorumlog._shared.net.tcp_streams import switching
-from quorumlog._shared.net.tcp_streams.framing import length_prefix
 from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
@@ -151,7 +151,7 @@ async def test_a_damaged_response_does_not_look_like_a_refusal(echo: Echo, damag
     stream = await echo.switched()
     if damage == "prefix":
         (connection,) = echo.listener._connections
-        connection._transport.write(length_prefix(MAX_MESSAGE_BYTES + 1))
+        connection.transport.write(length_prefix(MAX_MESSAGE_BYTES + 1))
     with pytest.raises(QuorumlogError) as caught:
         await ask(stream, "garbage" if damage == "response" else "wait")
     assert not had_no_effect(caught.value)

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from quorumlog._shared.net.framed_stream import MessageDecoder, length_prefix
 from quorumlog._shared.net.tcp_streams.connection import MAX_UNREAD_BYTES, TcpConnection
-from quorumlog._shared.net.tcp_streams.framing import MessageDecoder, length_prefix
 from quorumlog.errors import ProtocolError
 from support.waiting import until
 
@@ -101,7 +101,7 @@ async def test_sending_after_a_reset_raises_no_error_and_logs_nothing(
         loop.remove_reader(receiver)
         try:
             for _ in range(10):
-                connection.send_now(bytes(size_bytes))
+                connection.write(bytes(size_bytes))
         except Exception as error:
             errors.put_nowait(error)
         errors.put_nowait(None)
@@ -127,7 +127,8 @@ async def test_a_sender_waits_for_a_receiver_that_does_not_read(
 ) -> None:
     connection, other = ends
     sent = 0
-    while connection.send_now(bytes(size_bytes)):
+    while connection.is_writable:
+        connection.write(bytes(size_bytes))
         sent += 1
         assert sent * size_bytes < 100_000_000
     last = asyncio.ensure_future(connection.send(b"last"))
@@ -144,7 +145,7 @@ async def test_a_connection_stops_reading_until_its_messages_are_taken(ends: End
     sending = asyncio.ensure_future(
         asyncio.get_running_loop().sock_sendall(other, framed(*messages))
     )
-    await until(lambda: not connection._transport.is_reading())
+    await until(lambda: not connection.transport.is_reading())
     assert connection._unread_bytes < 2 * MAX_UNREAD_BYTES
     assert [await connection.receive() for _ in messages] == messages
     await sending

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from quorumlog._shared.net.framed_stream import length_prefix
 from quorumlog._shared.net.tcp_streams import handshake
 from quorumlog._shared.net.tcp_streams import listener as listener_module
 from quorumlog._shared.net.tcp_streams.connection import TcpConnection
-from quorumlog._shared.net.tcp_streams.framing import length_prefix
 from quorumlog._shared.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog._shared.net.tcp_streams.switching import SwitchingStream

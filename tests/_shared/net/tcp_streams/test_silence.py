@@ -36,6 +36,6 @@ async def test_a_process_that_is_too_busy_to_read_keeps_its_connection():
         await connection.send(bytes(16 << 20))
         await asyncio.wait([connection.lost], timeout=LIMIT_S)
         assert not connection.is_closed
-        assert not connection.send_now(b"the buffers are full")
+        assert not connection.is_writable
         connection.close()
         await connection.lost

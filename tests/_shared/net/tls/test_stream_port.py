@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from quorumlog._shared.net.framed_stream import length_prefix
 from quorumlog._shared.net.tcp_streams import handshake
-from quorumlog._shared.net.tcp_streams.framing import length_prefix
 from quorumlog._shared.net.tcp_streams.handshake import Offer
 from quorumlog._shared.net.tcp_streams.listener import StreamListener
 from quorumlog._shared.net.tcp_streams.switching import SWITCH, SwitchingStream

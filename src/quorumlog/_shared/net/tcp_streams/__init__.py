@@ -5,6 +5,6 @@ much CPU time as one through asyncio's own sockets. The gRPC call stays open: it
 caller and carries the final status. If the connection cannot be made, the messages stay on gRPC.
 docs/design/write-path.md has the reasons.
 
-``framing`` and ``connection`` carry messages over TCP. ``handshake`` and ``listener`` bind a
-connection to its call. ``switching`` changes over without losing the order.
+``connection`` carries the messages over TCP. ``handshake`` and ``listener`` bind a connection to
+its call. ``switching`` changes over without losing the order.
 """

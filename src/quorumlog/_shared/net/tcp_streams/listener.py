@@ -20,6 +20,7 @@ from quorumlog._shared.net.tcp_streams.connection import TcpConnection
 from quorumlog._shared.net.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
 from quorumlog._shared.net.tcp_streams.switching import SwitchingStream
 from quorumlog._shared.net.tls.certificates import NodeCertificates
+from quorumlog._shared.net.tls.session import TlsSession, begins_tls
 from quorumlog.errors import AddressInUse, ProtocolError
 from quorumlog.types import MAX_MESSAGE_BYTES
 
@@ -153,13 +154,19 @@ class StreamListener:
 
 
 class _Accepted(TcpConnection):
-    """A connection to the stream port."""
+    """A connection to the stream port. With ``context``, it uses TLS if the caller begins so."""
 
     def __init__(
         self, on_made: Callable[[TcpConnection], None], context: ssl.SSLContext | None
     ) -> None:
-        super().__init__(TOKEN_BYTES, context)
+        super().__init__(TOKEN_BYTES)
         self._on_made = on_made
+        self._context = context
+
+    def first_bytes_received(self, data: bytes) -> None:
+        # Only the first byte counts. In clear text it is the length of a ticket, which differs.
+        if self._context is not None and begins_tls(data):
+            self.start_tls(TlsSession(self._context))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)

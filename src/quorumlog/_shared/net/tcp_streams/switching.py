@@ -88,7 +88,10 @@ class SwitchingStream:
         connection = self._sending
         if connection is None or self._is_closed or len(message) > self._buffered_bytes:
             return False
-        return connection.send_now(message)
+        if not connection.is_writable:
+            return False
+        connection.write(message)
+        return True
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None at the end of the stream.
