@@ -2,7 +2,7 @@
 ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
-ARG EXTRAS=dns,encryption,kafka,object-storage,zstd
+ARG EXTRAS=dns,kafka,object-storage,zstd
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 COPY . /source
 # pip also succeeds if it cannot compile the loops, so the last command checks that.

@@ -129,7 +129,6 @@ class Log(ReadableLog):
             UnusableDirectory: the directory cannot be created, read or written.
             KeyMissing, WrongKey: ``config.keys`` does not match the last segment. For older
                 segments this is found when they are read.
-            ConfigError: there are keys, but the encryption library is not installed.
             OSError: another error of the disk.
         """
         files = SegmentFiles(

@@ -12,7 +12,7 @@ probability of 2^-33.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
-from quorumlog.errors import ConfigError, ForeignPeer, ProtocolError
+from quorumlog.errors import ForeignPeer, ProtocolError
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -39,8 +39,7 @@ class Keyring(Protocol):
 class GossipCipher:
     """Encrypts with the primary key of a keyring, and decrypts with any of its keys.
 
-    ``random_bytes`` returns that number of unpredictable bytes. Raises ``ConfigError`` if the
-    library for encryption is not installed.
+    ``random_bytes`` returns that number of unpredictable bytes.
     """
 
     def __init__(self, keyring: Keyring, random_bytes: Callable[[int], bytes]) -> None:
@@ -91,11 +90,7 @@ def _without_padding(text: bytes) -> bytes:
 
 
 def _aes_gcm(key: bytes) -> "AESGCM":
-    try:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-    except ImportError as error:
-        raise ConfigError(
-            "encrypted gossip requires the package cryptography: run `pip install "
-            "'quorumlog[encryption]'`"
-        ) from error
+    # Not at the top, because most clusters do not encrypt their gossip.
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
     return AESGCM(key)

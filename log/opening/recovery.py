@@ -32,7 +32,7 @@ from quorumlog.log.opening.completeness import (
 from quorumlog.log.opening.install import WHOLE_LOG, create_first_segment, finish_install
 from quorumlog.log.opening.interrupted_operations import finish_interrupted, is_unfinished_segment
 from quorumlog.log.opening.segment_list import LIST_NAME, MIN_LISTED, Listed, load_list, save_list
-from quorumlog.log.segments.cipher import SegmentCipher, check_library
+from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_damage
 from quorumlog.log.segments.index_files import build_index, load_index, seal_of
 from quorumlog.log.segments.mark import MARKS_START, Mark, MarkPages
@@ -131,10 +131,7 @@ def recover(
         IncompleteLog: only with ``is_complete``: files are missing, or belong to different moments.
         UnusableDirectory: the directory cannot be created, read or written.
         KeyMissing, WrongKey: the keys do not match the last segment. It was not changed.
-        ConfigError: there are keys, but the encryption library is not installed.
     """
-    if config.keys is not None:
-        check_library()
     try:
         disk.make_directory(directory)
         names, finished = finish_interrupted(disk, directory)

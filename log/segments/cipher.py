@@ -29,12 +29,11 @@ key and far fewer batches. GAP batches contain no data, so they are not encrypte
 import struct
 from collections.abc import Callable
 from dataclasses import replace
-from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.errors import ConfigError, Corrupt, InvariantViolation, KeyMissing, WrongKey
+from quorumlog.errors import Corrupt, InvariantViolation, KeyMissing, WrongKey
 from quorumlog.log.format.batch import (
     ENCRYPTED,
     ENCRYPTION_OVERHEAD_BYTES,
@@ -50,9 +49,6 @@ from quorumlog.log.segments.segment_header import SALT_BYTES, KeyStamp, SegmentH
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-    from cryptography.hazmat.primitives.ciphers.algorithms import AES
-
     from quorumlog.log.segments.key_ring import KeyRing
 
 NONCE_BYTES: Final = 12
@@ -90,10 +86,12 @@ class SegmentCipher:
 
     def __init__(self, key_id: str, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
         """``key`` is the derived key of the segment."""
-        aead, algorithms = _library()
+        # Not at the top of the file, because most logs are not encrypted.
+        from cryptography.hazmat.primitives.ciphers import aead, algorithms
+
         self.key_id = key_id
-        self._aead: AESGCM = aead.AESGCM(key)
-        self._aes: AES = algorithms.AES(key)
+        self._aead = aead.AESGCM(key)
+        self._aes = algorithms.AES(key)
         self._random_bytes = random_bytes
 
     @staticmethod
@@ -108,9 +106,6 @@ class SegmentCipher:
         Args:
             ring: the key ring. None: no keys.
             header: the header of the new segment. An existing stamp is replaced.
-
-        Raises:
-            ConfigError: the encryption library is not installed.
         """
         if ring is None or not ring.active:
             return None, replace(header, key=None)
@@ -135,7 +130,6 @@ class SegmentCipher:
         Raises:
             KeyMissing: the ring does not contain the key that the header names.
             WrongKey: the tag of the header was made with another key.
-            ConfigError: the encryption library is not installed.
         """
         stamp = header.key
         if stamp is None:
@@ -331,26 +325,8 @@ def _derived(key: bytes, header: SegmentHeader) -> tuple[bytes, bytes]:
     return segment_key, hmac.digest(header_key, header.authenticated(), _HASH)[:TAG_BYTES]
 
 
-def check_library() -> None:
-    """Raise ConfigError, with the command that installs it, if the encryption library is
-    missing."""
-    _library()
-
-
-def _library() -> tuple[ModuleType, ModuleType]:
-    """The modules of ``cryptography``, which is an optional dependency."""
-    try:
-        from cryptography.hazmat.primitives.ciphers import aead, algorithms
-    except ImportError as error:
-        raise ConfigError(
-            "encryption at rest requires the package cryptography: run `pip install "
-            "'quorumlog[encryption]'`"
-        ) from error
-    return aead, algorithms
-
-
 def _invalid_tag() -> type[Exception]:
-    # Not at the top of the file, because a log without keys works without this library.
+    # Not at the top of the file, because most logs are not encrypted.
     from cryptography.exceptions import InvalidTag
 
     return InvalidTag

@@ -14,8 +14,6 @@ from support.gossip_members import Start, alive_members, member_of
 from support.key_files import write_key_file
 from support.waiting import until
 
-pytest.importorskip("cryptography")
-
 pytestmark = pytest.mark.both_loops
 
 OLD, NEW = bytes(16), bytes([1]) * 32

@@ -4,6 +4,7 @@ import itertools
 import struct
 
 import pytest
+from cryptography.hazmat.primitives.ciphers import aead
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,8 +20,6 @@ from quorumlog.errors import (
     ProtocolError,
     ReplayedPacket,
 )
-
-aead = pytest.importorskip("cryptography.hazmat.primitives.ciphers.aead")
 
 KEYS = tuple(bytes([value]) * size for value, size in ((1, 16), (2, 24), (3, 32)))
 STATE = PushPull(

@@ -248,7 +248,6 @@ async def test_closed_udp_socket_is_reported_once() -> None:
 
 
 async def test_repeated_encrypted_stream_is_counted_and_not_answered(start: Start) -> None:
-    pytest.importorskip("cryptography")
     keys = GossipKeys([bytes(32)])
     one = await start("one", keys=keys)
     records = (MemberRecord(Alive("zombie", 1, NOWHERE, b""), Status.LEFT),)

@@ -33,7 +33,6 @@ STATE = PushPull(RECORDS, join=True, user_state=b"\x02state")
 
 
 def encrypting() -> Envelope:
-    pytest.importorskip("cryptography")
     return Envelope(cipher=GossipCipher(GossipKeys([bytes(32)]), random.Random(1).randbytes))
 
 

@@ -128,12 +128,3 @@ def test_an_event_can_be_sent_to_another_process_without_its_key(
     (event,) = store.load("ann")
     copy = pickle.loads(pickle.dumps(event))
     assert (copy, copy.data, copy.id) == (event, event.data, event.id)
-
-
-def test_a_missing_library_is_named(
-    open_store: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(__import__("sys").modules, "cryptography.hazmat.primitives.ciphers", None)
-    keys = SqliteSubjectKeys(None)
-    with closing(keys), pytest.raises(ConfigError, match=r"quorumlog\[encryption\]"):
-        open_store(subject_keys=keys)

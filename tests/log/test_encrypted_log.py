@@ -1,19 +1,16 @@
 """Logs with keys: unchanged for readers with the key, and without it only lengths are visible."""
 
-import builtins
 import errno
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import Any
 
 import pytest
 
 from quorumlog.embedded import EmbeddedLog
 from quorumlog.embedded.options import Options
 from quorumlog.errors import (
-    ConfigError,
     Corrupt,
     DiskFull,
     InvariantViolation,
@@ -225,24 +222,6 @@ def test_without_an_old_key_a_log_is_readable_after_the_change_of_keys() -> None
     log.flush()
     assert log.remove_deleted() > 3
     assert key_ids(log) == ["new"] * len(log.segments())
-
-
-def test_without_the_library_a_log_with_keys_does_not_open(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    real_import = builtins.__import__
-
-    def refuse(name: str, *args: Any, **options: Any) -> Any:
-        if name.startswith("cryptography"):
-            raise ImportError(name)
-        return real_import(name, *args, **options)
-
-    monkeypatch.setattr(builtins, "__import__", refuse)
-    disk = SimDisk(Random(1))
-    with pytest.raises(ConfigError, match="pip install"):
-        open_log(disk, WITH_OLD)
-    assert not disk.exists(DIRECTORY)
-    append(open_log(disk, SMALL))
 
 
 # Keys that change.

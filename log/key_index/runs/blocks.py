@@ -18,7 +18,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog._base.ports import Disk, File
 from quorumlog.log.key_index.store import DamagedIndex
-from quorumlog.log.segments.cipher import NONCE_BYTES, TAG_BYTES, check_library
+from quorumlog.log.segments.cipher import NONCE_BYTES, TAG_BYTES
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import UNFINISHED_RUN_SUFFIX, name_of, parent_of
 from quorumlog.log.segments.segment_header import SALT_BYTES
@@ -67,7 +67,6 @@ class _Cipher:
     overhead_bytes = TAG_BYTES
 
     def __init__(self, identity: bytes, key: bytes) -> None:
-        check_library()
         # Not at the top, because most logs are not encrypted.
         import hmac
 

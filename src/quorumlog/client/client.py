@@ -555,7 +555,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         Args:
             types: the classes of the events. None: events have plain data, such as dicts.
             subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
-                file, or another store for keys. Needs ``quorumlog[encryption]``. None: events
+                file, or another store for keys. None: events
                 cannot have a subject.
             fencing_token: token of the lock under which this store appends, deletes and truncates.
                 Once the topic has a newer token, these calls raise ``StaleFencingToken``.

@@ -87,7 +87,7 @@ def open(
             (0.01 to 86,400). ``housekeep`` applies them at once.
         scrub_bytes_s: a thread reads the synced records at this rate, in bytes per second (4096 or
             more), to find corruption, see ``scrub_findings``. None: only reads find corruption.
-        keys: encryption keys, or the path of their file. Needs ``quorumlog[encryption]``.
+        keys: encryption keys, or the path of their file.
         key_index: keep an index of the keys: see :meth:`EmbeddedLog.append_keyed`,
             :meth:`EmbeddedLog.read_key`, :meth:`EmbeddedLog.newest` and
             :meth:`EmbeddedLog.list_keys`. It is stored in the directory, and is created again if it

@@ -20,34 +20,20 @@ import hmac
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from types import ModuleType
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
-from quorumlog.errors import ConfigError, Corrupt
+from quorumlog.errors import Corrupt
 from quorumlog.eventstore.models import SUBJECT
 from quorumlog.eventstore.subject_keys import KEY_ID_BYTES, SubjectKey
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import RecordData, VersionedRecord
 
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 _NONCE_BYTES: Final = 12
 _NONCE_END: Final = KEY_ID_BYTES + _NONCE_BYTES
 _HASH: Final = "sha256"
-
-
-def check_library() -> None:
-    """Raise ConfigError, with the command that installs it, if the library is missing."""
-    _library()
-
-
-def _library() -> ModuleType:
-    try:
-        from cryptography.hazmat.primitives.ciphers import aead
-    except ImportError as error:
-        raise ConfigError(
-            "events with a subject require the package cryptography: run `pip install "
-            "'quorumlog[encryption]'`"
-        ) from error
-    return aead
 
 
 def encrypted(records: Iterable[RecordData], keys: Mapping[str, SubjectKey]) -> list[RecordData]:
@@ -63,7 +49,7 @@ def _encrypted(record: RecordData, keys: Mapping[str, SubjectKey]) -> RecordData
     key = keys[headers[SUBJECT].decode()]
     event_id = headers[RECORD_ID]
     nonce = hmac.digest(_derived(key, b"nonce"), event_id + value, _HASH)[:_NONCE_BYTES]
-    cipher = _library().AESGCM(_derived(key, b"data"))
+    cipher = _cipher(_derived(key, b"data"))
     return replace(record, value=key.id + nonce + cipher.encrypt(nonce, value, event_id))
 
 
@@ -87,7 +73,7 @@ def _decrypted(record: VersionedRecord, keys: Mapping[str, SubjectKey]) -> Versi
         return record._replace(value=None)
     from cryptography.exceptions import InvalidTag
 
-    cipher = _library().AESGCM(_derived(key, b"data"))
+    cipher = _cipher(_derived(key, b"data"))
     nonce, ciphertext = value[KEY_ID_BYTES:_NONCE_END], value[_NONCE_END:]
     try:
         return record._replace(value=cipher.decrypt(nonce, ciphertext, headers[RECORD_ID]))
@@ -106,24 +92,30 @@ def sealed(secret: bytes, data: bytes) -> bytes:
     if not secret:
         return data
     nonce = os.urandom(_NONCE_BYTES)
-    return nonce + cast(bytes, _snapshot_cipher(secret).encrypt(nonce, data, None))
+    return nonce + _snapshot_cipher(secret).encrypt(nonce, data, None)
 
 
 def unsealed(secret: bytes, data: bytes) -> bytes:
     """The argument of :func:`sealed`. Empty if ``data`` is damaged, or of another secret."""
     if not secret:
         return data
-    cipher = _snapshot_cipher(secret)
     from cryptography.exceptions import InvalidTag
 
     try:
-        return cast(bytes, cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None))
+        return _snapshot_cipher(secret).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None)
     except (InvalidTag, ValueError):
         return b""
 
 
-def _snapshot_cipher(secret: bytes) -> Any:
-    return _library().AESGCM(hmac.digest(secret, b"quorumlog snapshot", _HASH))
+def _snapshot_cipher(secret: bytes) -> "AESGCM":
+    return _cipher(hmac.digest(secret, b"quorumlog snapshot", _HASH))
+
+
+def _cipher(key: bytes) -> "AESGCM":
+    # Not at the top, because aggregates import this module, and most stores have no subjects.
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return AESGCM(key)
 
 
 def _derived(key: SubjectKey, purpose: bytes) -> bytes:

@@ -44,8 +44,8 @@ def open_event_store(
         path: a directory that contains only this store. None: keep the events in memory, for tests.
         types: the classes of the events. None: events have plain data, such as dicts.
         subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
-            file, which must not be in ``path``, or another store for keys. Needs
-            ``quorumlog[encryption]``. None: events cannot have a subject.
+            file, which must not be in ``path``, or another store for keys. None: events cannot
+            have a subject.
         settings: those of :func:`quorumlog.open`, except ``key_index`` and ``codec``.
             ``compaction`` frees the space of truncated and deleted streams, and keeps all other
             events. That function also describes the errors.

@@ -238,10 +238,6 @@ def opened_keys(
 
     if keys is None:
         return None
-    # Only now, because most stores have no subjects.
-    from quorumlog.eventstore import encryption
-
-    encryption.check_library()
     if not isinstance(keys, str | PathLike):
         if not callable(getattr(keys, "create", None)):
             raise InvalidArgument(

@@ -215,6 +215,7 @@ async def _start(node: LocalNode, first: socket.socket | None) -> None:
 def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
     """Return what a client needs in order to decide whether it would start a better node: the
     surroundings of this one, and the modules and files that the settings require."""
+    # A client of release 0.8 may not have this package.
     modules = ["cryptography"] if config.keys else []
     if config.object_storage:
         from quorumlog._shared.net.buckets.locations import is_cloud

@@ -1,6 +1,5 @@
 """Encrypted segments: the format against an independent hand, and every way it must fail."""
 
-import builtins
 import hashlib
 import hmac
 import struct
@@ -17,7 +16,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.errors import (
-    ConfigError,
     Corrupt,
     InvariantViolation,
     KeyMissing,
@@ -37,7 +35,7 @@ from quorumlog.log.format.batch import (
     check_body,
     decode_header,
 )
-from quorumlog.log.segments.cipher import SegmentCipher, check_library, encrypted_size, plain_header
+from quorumlog.log.segments.cipher import SegmentCipher, encrypted_size, plain_header
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment_header import KeyStamp, SegmentHeader, decode_segment_header
 from quorumlog.types import Index, Offset, Term
@@ -315,20 +313,3 @@ def test_a_header_is_readable_without_the_key_except_for_the_checksum() -> None:
     assert plain_header(stored.header) == replace(batch.header, body_crc=0)
     assert plain_header(batch.header) is batch.header
     assert plain_header(gap().header) == gap().header
-
-
-def test_without_the_library_the_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    real_import = builtins.__import__
-
-    def refuse(name: str, *args: Any, **options: Any) -> Any:
-        if name.startswith("cryptography"):
-            raise ImportError(name)
-        return real_import(name, *args, **options)
-
-    monkeypatch.setattr(builtins, "__import__", refuse)
-    with pytest.raises(ConfigError, match=r"pip install 'quorumlog\[encryption\]'"):
-        SegmentCipher.create(RING, PLAIN_SEGMENT)
-    with pytest.raises(ConfigError, match=r"pip install 'quorumlog\[encryption\]'"):
-        SegmentCipher.open(RING, SEGMENT, PATH)
-    with pytest.raises(ConfigError, match=r"pip install 'quorumlog\[encryption\]'"):
-        check_library()

@@ -317,12 +317,9 @@ def load_keys(config: NodeConfig) -> "KeyRing | None":
     """
     if not config.keys:
         return None
-    from quorumlog.log.segments.cipher import check_library
     from quorumlog.log.segments.key_ring import KeyRing
 
-    keys = KeyRing.load(config.keys)
-    check_library()
-    return keys
+    return KeyRing.load(config.keys)
 
 
 def failure_of(error: BaseException) -> QuorumlogError:

@@ -5,6 +5,8 @@ import json
 import os
 import re
 import ssl
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
@@ -13,7 +15,7 @@ import pytest
 from quorumlog import ConfigError, Tls
 from quorumlog._shared.net.tls.certificates import Certificates, NodeCertificates, _shake_hands
 from quorumlog._shared.net.tls.grpc_trial import try_as_node
-from quorumlog._shared.net.tls.pem import Pem
+from quorumlog._shared.net.tls.pem import Pem, certificates_in
 from quorumlog._shared.net.tls.session import TlsSession
 from support.openssl import OpenSsl
 
@@ -49,8 +51,6 @@ EDITS = {
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "byte-order-marks": lambda text: text.replace("-----BEGIN", "\ufeff-----BEGIN").encode(),
-    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "utf-16-be": lambda text: f"\ufeff{text}".encode("utf-16-be"),
     "indented": lambda text: textwrap.indent(text, "    ").encode(),
     "blanks": lambda text: text.replace("\n", " \t\n\n").encode(),
     "no-last-line-ends": lambda text: re.sub(r"(END [A-Z ]+-----)\n", r"\1", text).encode(),
@@ -139,12 +139,48 @@ def test_other_formats_are_named(openssl, usual, files):
         ("key", openssl("pkey -in ours-node.key -pubout"), "it has only: PUBLIC KEY"),
         ("cert", openssl("req -new -key ours-node.key -subj /CN=a"), "only: CERTIFICATE REQUEST"),
         ("cert", openssl.read("ours-node.pem"), "or an intermediate certificate is missing"),
+        ("key", usual.key.decode().encode("utf-16"), "save it as UTF-8"),
+        ("cert", usual.cert.decode().encode("utf-16-be"), "save it as UTF-8"),
+        ("ca", usual.ca + usual.ca.decode().encode("utf-16"), "save it as UTF-8"),
+        ("cert", b"".join([*lines[:2], *lines[3:]]), "certificate 1 in .* is damaged"),
         ("ca", usual.ca + usual.ca[:200], "is missing the line -----END CERTIFICATE-----"),
         ("ca", b"".join([*lines, *lines[:2], *lines[3:]]), "certificate 2 in .* is damaged"),
     ]:
         with pytest.raises(ConfigError, match=cause) as raised:
             NodeCertificates(tls := files(usual._replace(**{name: data})))
         assert getattr(tls, name) in str(raised.value)
+
+
+def test_an_authority_can_have_a_name_in_latin_1(tmp_path):
+    openssl = OpenSsl(tmp_path)
+    (tmp_path / "old.cnf").write_text("[req]\nstring_mask=nombstr\n")
+    openssl.issue("authority", "ca", more="-config old.cnf -utf8 -subj /O=München")
+    loaded = NodeCertificates(openssl.issue("node", "node", "ca")).current()
+    assert [each.pem for each in loaded.chain] == [openssl.read("node.pem"), openssl.read("ca.pem")]
+
+
+def test_explicit_parameters_are_not_taken_for_their_curve(tmp_path):
+    openssl = OpenSsl(tmp_path)
+    openssl("ecparam -name prime256v1 -param_enc explicit -genkey -out own.key")
+    data = openssl("req -config /dev/null -x509 -key own.key -subj /CN=own")
+    assert "explicit parameters" in certificates_in(data, "own.pem")[0].key_kind
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_client_can_trust_a_public_root_with_the_serial_number_0(tmp_path):
+    openssl = OpenSsl(tmp_path)
+    openssl.issue("authority", "ca", more="-set_serial 0")
+    assert Certificates(openssl.issue("client", "own", "ca")).current().pem.ca
+
+
+@pytest.mark.long
+def test_a_client_without_a_certificate_does_not_import_cryptography(usual, files):
+    program = (
+        "import sys, quorumlog\n"
+        "quorumlog.AsyncClient('127.0.0.1:1', tls=quorumlog.Tls(ca=sys.argv[1]))\n"
+        "sys.exit('cryptography' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program, files(usual).ca], check=True, timeout=60)
 
 
 def test_a_certificate_with_trust_settings_is_shown_but_not_trusted(tmp_path):

@@ -1,7 +1,5 @@
 """A certificate authority in a directory, for development and small installations.
 
-This is the only module of TLS that needs the package ``cryptography``.
-
 ``quorumlog certs`` uses it. The directory has ``ca.pem`` and ``ca.key``, and a pair of such files
 for each node and client. A node's certificate differs from a client's by its hosts, and by the name
 ``NODE_NAME``, which other nodes check.
@@ -15,23 +13,17 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
 from quorumlog._base.runtime.durable_files import replace_private_file
 from quorumlog._shared.net.tls.grpc_trial import try_as_node
-from quorumlog._shared.net.tls.pem import Pem, certificates_in, joined, key_in
+from quorumlog._shared.net.tls.pem import Pem, certificate_blocks, key_in
 from quorumlog._shared.net.tls.settings import NODE_NAME, Tls
 from quorumlog.errors import ConfigError
-
-try:
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-except ImportError as error:
-    raise ConfigError(
-        "creating certificates requires the package cryptography: run `pip install "
-        "'quorumlog[encryption]'`"
-    ) from error
 
 _LIFETIME: Final = timedelta(days=3650)
 _CLOCK_SKEW: Final = timedelta(minutes=5)
@@ -73,7 +65,7 @@ class Authority:
 
     def try_with_grpc(self) -> None:
         """Raise ConfigError unless gRPC accepts what this authority issues. Raises OSError."""
-        ca = joined(certificates_in(self.path.read_bytes(), str(self.path)))
+        ca = b"".join(certificate_blocks(self.path.read_bytes(), str(self.path)))
         pem = Pem(ca, *_encode(*self._sign("trial", [NODE_NAME], _CLOCK_SKEW)))
         if failure := try_as_node(pem, [NODE_NAME]):
             raise ConfigError(
@@ -160,8 +152,8 @@ def _builder(
 def _load(path: Path, key_path: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         key = serialization.load_pem_private_key(key_in(key_path.read_bytes(), str(key_path)), None)
-        for block in certificates_in(path.read_bytes(), str(path)):
-            certificate = x509.load_pem_x509_certificate(block.pem)
+        for block in certificate_blocks(path.read_bytes(), str(path)):
+            certificate = x509.load_pem_x509_certificate(block)
             if certificate.public_key() == key.public_key() and isinstance(
                 key, ec.EllipticCurvePrivateKey
             ):

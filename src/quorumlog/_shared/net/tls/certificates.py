@@ -10,10 +10,7 @@ cluster, so each new connection calls :meth:`Certificates.current`:
 3. If both work, they are used from then on. If not, the old ones stay, and a warning says why.
 
 :class:`Certificates` is for clients. :class:`NodeCertificates` overrides ``_load``, ``_try`` and
-``server_name`` with the stricter checks of a node. An *authority* is a certificate authority.
-``NODE_NAME`` is a fixed DNS name that marks a certificate as that of a node. A ``Pem`` has the
-bytes of the three files, and a ``Loaded`` has them decoded, with the contexts of OpenSSL. Its
-``chain`` begins with the own certificate.
+``server_name`` with the stricter checks of a node.
 """
 
 import asyncio
@@ -90,7 +87,7 @@ class Certificates:
         self._thread: threading.Thread | None = None
         # A key that gRPC can load does no harm if nodes ask for no certificate. If they do, the
         # diagnosis of the first connection names the cause.
-        if files.cert and self._loaded.chain[0].key_kind not in _AUTHORITY_KEYS:
+        if files.cert and self._loaded.shown[0].key_kind not in _AUTHORITY_KEYS:
             self.try_with_grpc()
 
     def current(self, wait_s: float = 0.0) -> Loaded:
@@ -275,7 +272,7 @@ class NodeCertificates(Certificates):
     @property
     def expires_s(self) -> float:
         """When the certificate in use expires, in seconds since 1970."""
-        return self._loaded.chain[0].lifetime.end_s
+        return self._loaded.shown[0].lifetime.end_s
 
     def lifetimes(self, now_s: float) -> dict[str, Lifetime]:
         """Return the lifetimes of ``node`` and, unless it has none in use, of the ``authority``
@@ -316,7 +313,7 @@ class NodeCertificates(Certificates):
         """Log changes of the files even without new connections, and warn before the expiry."""
         hourly = RateLimit(3600)
         while True:
-            lifetime = self.current().chain[0].lifetime
+            lifetime = self.current().shown[0].lifetime
             if time.time() > lifetime.warning_s and hourly.allows(time.monotonic()):
                 at = datetime.fromtimestamp(lifetime.end_s, UTC).isoformat()
                 _log.warning("certificate_expires", cert=self.files.cert, at=at, hint="replace it")
@@ -324,6 +321,7 @@ class NodeCertificates(Certificates):
 
     def _load(self, source: Pem) -> Loaded:
         loaded = super()._load(source)
+        _ = loaded.chain  # raises now, and not later in `lifetimes`
         own = self._connect_to_self(loaded, NODE_NAME)
         # The handshake also accepts a wildcard or a common name, but other nodes would not.
         if ("DNS", NODE_NAME) not in own.get("subjectAltName", ()):

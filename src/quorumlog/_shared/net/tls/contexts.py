@@ -4,9 +4,8 @@ A node uses two libraries: gRPC has its own, and the other ports use Python's ``
 prepares one reading of the three files for both, so they always agree. ``certificates.py`` calls it
 at the start, and when a file has changed.
 
-The three files have the trusted *authorities* (``ca``), the own certificate (``cert``) and its
-private key (``key``). A ``Tls`` has their paths, and a ``Pem`` their contents. The certificates in
-``cert`` are *shown* to the other side, and may include intermediate authorities.
+The certificates in the file ``cert`` are *shown* to the other side, and may include intermediate
+authorities.
 """
 
 import contextlib
@@ -16,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,8 +23,10 @@ from quorumlog._base.runtime.system import file_in_memory
 from quorumlog._shared.net.tls.pem import (
     Certificate,
     Pem,
-    authorities_of,
+    certificate_blocks,
     certificates_in,
+    chain_of,
+    damaged_certificate,
     joined,
     key_in,
 )
@@ -41,45 +43,58 @@ _TOO_WEAK: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Loaded:
     """One state of the files.
 
     Attributes:
         source: as they were read.
         pem: only their blocks, with the own certificate first.
-        trusted: the certificates in the file of authorities.
-        chain: the own certificate, if there is one, and then its authorities from both files.
+        shown: the certificates in ``pem.cert``.
     """
 
+    files: Tls
     source: Pem
     pem: Pem
-    trusted: list[Certificate]
-    chain: list[Certificate]
+    shown: list[Certificate]
     client_context: ssl.SSLContext
     server_context: ssl.SSLContext
+
+    @cached_property
+    def trusted(self) -> list[Certificate]:
+        """The certificates in the file of authorities. Raises ConfigError.
+
+        They are described only on demand, because a client may trust the bundle of its system.
+        ``cryptography`` warns of some public roots in it, whose serial number is 0.
+        """
+        return certificates_in(self.pem.ca, self.files.ca)
+
+    @cached_property
+    def chain(self) -> list[Certificate]:
+        """The own certificate, and then its authorities from both files. Raises ConfigError."""
+        return chain_of(self.shown, self.trusted)
 
 
 def load(source: Pem, files: Tls) -> Loaded:
     """Decode the contents of the files, and check that the key belongs to the certificate. Raises
     ConfigError, which names one of ``files``."""
-    trusted = certificates_in(source.ca, files.ca)
-    chain = []
-    pem = Pem(joined(trusted), b"", b"")
+    authorities = certificate_blocks(source.ca, files.ca)
     client, server = map(new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-    try:
-        for context in (client, server):
-            context.load_verify_locations(cadata=pem.ca.decode())
-    except ssl.SSLError as error:
-        raise ConfigError(f"a certificate in {files.ca} is damaged: copy the file again") from error
+    for number, block in enumerate(authorities, 1):
+        try:
+            for context in (client, server):
+                context.load_verify_locations(cadata=block.decode())
+        except ssl.SSLError as error:
+            raise damaged_certificate(number, files.ca) from error
+    pem = Pem(b"".join(authorities), b"", b"")
+    shown = []
     if files.cert:
         shown = certificates_in(source.cert, files.cert, are_shown=True)
         key = key_in(source.key, files.key)
-        own, *others = _own_first(shown, key, files)
-        pem = Pem(pem.ca, joined([own, *others]), key)
-        chain = [own, *_needed(authorities_of(own, [*others, *trusted]), trusted)]
+        shown = _own_first(shown, key, files)
+        pem = Pem(pem.ca, joined(shown), key)
         use_key_pair(pem, files, client, server)
-    return Loaded(source, pem, trusted, chain, client, server)
+    return Loaded(files, source, pem, shown, client, server)
 
 
 def new_context(protocol: Any) -> ssl.SSLContext:
@@ -130,13 +145,6 @@ def _own_first(shown: list[Certificate], key: bytes, files: Tls) -> list[Certifi
             )
             return ordered
     raise ConfigError(f"the key {files.key} does not belong to the certificate {files.cert}")
-
-
-def _needed(authorities: list[Certificate], trusted: list[Certificate]) -> list[Certificate]:
-    """Leave out those above the last trusted one: nothing verifies them."""
-    subjects = {certificate.subject for certificate in trusted}
-    ends = [at + 1 for at, authority in enumerate(authorities) if authority.subject in subjects]
-    return authorities[: max(ends, default=len(authorities))]
 
 
 @contextlib.contextmanager

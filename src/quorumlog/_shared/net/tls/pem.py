@@ -1,35 +1,36 @@
 """Finds certificates and keys in files as tools and editors write them.
 
 OpenSSL and gRPC differ in what they tolerate, so both get only the blocks that this module writes.
-It reads just enough of a certificate to describe it, and verifies nothing.
+``cryptography`` reads the fields that describe a certificate. OpenSSL and gRPC decide whether
+it is valid.
 
-A PEM file has *blocks* of base64 between ``-----BEGIN LABEL-----`` and ``-----END LABEL-----``. The
-bytes in a block are *DER*: nested elements that each have a tag, a length and contents. If a file
-has no block, the error names the format that it has instead, with the command that converts it.
+A PEM file has *blocks* of base64 between ``-----BEGIN LABEL-----`` and ``-----END LABEL-----``. If
+a file has no block, the error names the format that it has instead, with the command that converts
+it.
 """
 
 import base64
 import re
-from collections.abc import Iterable, Iterator
-from datetime import datetime
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._base.quoting import shell_word
 from quorumlog._base.runtime.lifetimes import Lifetime
+from quorumlog._base.text import BYTE_ORDER_MARK, decode_chunks
 from quorumlog.errors import ConfigError
 
-_NOT_TEXT: Final = bytes([0, *range(128, 256)])
-"""Without these bytes, UTF-16 and text with byte order marks become ASCII, also if one file has
-both."""
+if TYPE_CHECKING:
+    from cryptography import x509
 
-_COMMENT: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
+_COMMENT: Final = re.compile(r"^[^\S\n]*#.*", re.MULTILINE)
 _END: Final = re.compile(r"-----END [A-Z0-9 ]+-----")
 _BLOCK: Final = re.compile(
-    r"^[ \t]*-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)(-----END \1-----)?",
+    r"^[^\S\n]*-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)(-----END \1-----)?",
     re.MULTILINE | re.DOTALL,
 )
 
 _CERTIFICATES: Final = ("CERTIFICATE", "X509 CERTIFICATE")
+_WITH_TRUST: Final = "TRUSTED CERTIFICATE"
 _ENCRYPTED_KEY: Final = "ENCRYPTED PRIVATE KEY"
 _KEYS: Final = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", _ENCRYPTED_KEY)
 
@@ -37,22 +38,13 @@ _KEYS: Final = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", _ENCRYPTED_K
 _PKCS12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
 _DER: Final = re.compile(rb"\x30([\x80-\x83]|.\x02\x01)", re.DOTALL)
 
-_VERSION_TAG: Final = 0xA0
-"""Begins the first field of a certificate, which one of version 1 lacks."""
-
-_KEY_KINDS: Final = {
-    # The object identifier of the algorithm, or of its curve.
-    "2a864886f70d010101": "RSA",
-    "2a864886f70d01010a": "RSA-PSS",
-    "2a8648ce380401": "DSA",
-    "2a8648ce3d0201": "ECDSA with an unusual curve or explicit parameters",
-    "2a8648ce3d030107": "ECDSA P-256",
-    "2b8104000a": "ECDSA secp256k1",
-    "2b81040022": "ECDSA P-384",
-    "2b81040023": "ECDSA P-521",
-    "2b6570": "Ed25519",
-    "2b6571": "Ed448",
+_CURVES: Final = {
+    "secp256r1": "P-256",
+    "secp384r1": "P-384",
+    "secp521r1": "P-521",
+    "secp256k1": "secp256k1",
 }
+_UNUSUAL_CURVE: Final = "with an unusual curve or explicit parameters"
 
 
 class Pem(NamedTuple):
@@ -65,34 +57,62 @@ class Pem(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """One certificate: its block, and the fields that messages and checks need. ``issuer`` and
-    ``subject`` are names in DER, which are only compared."""
+    """One certificate: its block, and the fields that messages and checks need."""
 
     pem: bytes
-    issuer: bytes
-    subject: bytes
+    parsed: "x509.Certificate"
     lifetime: Lifetime
     key_kind: str
 
+    def is_issued_by(self, authority: "Certificate") -> bool:
+        # Names are not compared here, because `cryptography` cannot decode those in Latin-1.
+        from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-def certificates_in(data: bytes, path: str, *, are_shown: bool = False) -> list[Certificate]:
-    """Return at least one certificate. Raises ConfigError.
+        try:
+            self.parsed.verify_directly_issued_by(authority.parsed)
+        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+            return False
+        return True
+
+
+def certificate_blocks(data: bytes, path: str, *, are_shown: bool = False) -> list[bytes]:
+    """Return the blocks of at least one certificate, in their standard form. Raises ConfigError.
 
     Args:
         are_shown: these are the certificates that this side presents to its peer, and not those of
             authorities that it trusts. So OpenSSL's blocks ``TRUSTED CERTIFICATE`` are accepted
             too, without the settings of trust that they have after the certificate.
     """
-    labels = (*_CERTIFICATES, "TRUSTED CERTIFICATE") if are_shown else _CERTIFICATES
+    labels = (*_CERTIFICATES, _WITH_TRUST) if are_shown else _CERTIFICATES
     found = []
-    for _, body in _blocks(data, path, labels, "certificates", "x509"):
+    for number, (label, body) in enumerate(_blocks(data, path, labels, "certificates", "x509"), 1):
         try:
-            found.append(_certificate(_decode(body)))
-        except (ValueError, IndexError, TypeError) as error:
+            der = _decode(body)
+        except ValueError as error:
+            raise damaged_certificate(number, path) from error
+        found.append(_encode("CERTIFICATE", _without_trust(der) if label == _WITH_TRUST else der))
+    return found
+
+
+def certificates_in(data: bytes, path: str, *, are_shown: bool = False) -> list[Certificate]:
+    """Describe the certificates of :func:`certificate_blocks`. Raises ConfigError."""
+    # Not at the top, because a client without a certificate of its own does not need it.
+    from cryptography import x509
+
+    found = []
+    for number, block in enumerate(certificate_blocks(data, path, are_shown=are_shown), 1):
+        try:
+            found.append(_described(block, x509.load_pem_x509_certificate(block)))
+        except (ValueError, x509.InvalidVersion) as error:
             raise ConfigError(
-                f"certificate {len(found) + 1} in {path} is damaged: copy the file again"
+                f"certificate {number} in {path} is damaged, or violates RFC 5280 ({error}): copy "
+                "the file again, or issue another certificate"
             ) from error
     return found
+
+
+def damaged_certificate(number: int, path: str) -> ConfigError:
+    return ConfigError(f"certificate {number} in {path} is damaged: copy the file again")
 
 
 def key_in(data: bytes, path: str) -> bytes:
@@ -113,20 +133,23 @@ def joined(certificates: Iterable[Certificate]) -> bytes:
     return b"".join(certificate.pem for certificate in certificates)
 
 
-def authorities_of(own: Certificate, others: Iterable[Certificate]) -> list[Certificate]:
-    """Return the issuer of ``own``, its issuer and so on, as far as ``others`` has them. Of
-    several with one name, the one that expires last counts."""
-    by_subject = {
-        other.subject: other for other in sorted(others, key=lambda other: other.lifetime.end_s)
-    }
-    chain = []
-    wanted = own.issuer
-    # A root is its own issuer. Removing each one that is found ends the loop there.
-    while wanted in by_subject:
-        issuer = by_subject.pop(wanted)
-        chain.append(issuer)
-        wanted = issuer.issuer
-    return chain
+def chain_of(shown: list[Certificate], trusted: list[Certificate]) -> list[Certificate]:
+    """Return the first of ``shown``, its issuer and so on, as far as the two lists have them.
+
+    Of several issuers, the one that expires last counts. The chain ends with the last trusted one,
+    because nothing verifies those above it.
+    """
+    own, *others = shown
+    candidates = sorted({*others, *trusted}, key=lambda each: (each.lifetime.end_s, each.pem))
+    chain = [own]
+    trusted_length = None
+    while issuers := [each for each in candidates if chain[-1].is_issued_by(each)]:
+        chain.append(issuers[-1])
+        if any(issuer in trusted for issuer in issuers):
+            trusted_length = len(chain)
+        # A root is its own issuer. Removing those that are found ends the loop there.
+        candidates = [each for each in candidates if each not in issuers]
+    return chain[:trusted_length]
 
 
 def _blocks(
@@ -134,7 +157,9 @@ def _blocks(
 ) -> list[tuple[str, str]]:
     """Return the labels and the bodies of the blocks that have one of ``labels``. If there is none,
     the ConfigError names what is ``wanted``, and the ``command`` of openssl that converts it."""
-    text = _COMMENT.sub("", data.translate(None, _NOT_TEXT).decode().replace("\r", "\n"))
+    # The text around the blocks may have bad bytes, and each concatenated file its own mark.
+    text = "".join(decode_chunks([data])).replace(BYTE_ORDER_MARK, "")
+    text = _COMMENT.sub("", text.replace("\r", "\n"))
     # Line ends as JSON has them, and files without a last one that were concatenated.
     text = _END.sub("\\g<0>\n", text.replace("\\r", "\n").replace("\\n", "\n"))
     blocks = _BLOCK.findall(text)
@@ -142,6 +167,9 @@ def _blocks(
     if not found:
         cause = _other_format(data, [label for label, _, _ in blocks], path, command)
         raise ConfigError(f"{path} must contain {wanted} in the PEM format, but {cause}")
+    # A part of the file is UTF-16, and its blocks would be skipped.
+    if "-\0-\0" in text:
+        raise ConfigError(f"{path} is not text in UTF-8: save it as UTF-8")
     for label, _, end in blocks:
         if label in labels and not end:
             raise ConfigError(
@@ -160,6 +188,8 @@ def _other_format(data: bytes, labels: list[str], path: str, command: str) -> st
         return f"it is PKCS#12: convert it with `openssl pkcs12 -nodes -in {word}`"
     if _DER.match(data):
         return f"it is DER: convert it with `openssl {command} -inform DER -in {word}`"
+    if b"\0" in data:
+        return "it is not text in UTF-8: save it as UTF-8"
     if data.lstrip().startswith(base64.b64encode(b"-----BEGI")):
         return f"it is encoded once more: decode it with `base64 -d < {word}`"
     return "no line begins with -----BEGIN" if data.strip() else "it is empty"
@@ -174,45 +204,46 @@ def _encode(label: str, der: bytes) -> bytes:
     return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----\n"]).encode()
 
 
-def _certificate(der: bytes) -> Certificate:
-    """Decode the fields of RFC 5280, section 4.1."""
-    contents = next(_elements(der), b"")
-    der = der[: der.index(contents) + len(contents)]  # settings of trust may follow
-    signed = next(_elements(contents), b"")
-    fields = list(_elements(signed))
-    if signed[0] == _VERSION_TAG:
-        del fields[0]
-    _serial, _signature, issuer, validity, subject, key, *_ = fields
-    lifetime = Lifetime(*map(_seconds, _elements(validity)))
-    algorithm, _ = _elements(key)
-    kinds = [
-        _KEY_KINDS[name]
-        for element in _elements(algorithm)
-        if (name := element.hex()) in _KEY_KINDS
-    ]
-    # The curve follows the algorithm, and says more.
-    kind = kinds[-1] if kinds else "unknown"
-    return Certificate(_encode("CERTIFICATE", der), issuer, subject, lifetime, kind)
+def _without_trust(der: bytes) -> bytes:
+    """Cut off what follows a certificate. Neither ``cryptography`` nor ``ssl`` can do that."""
+    # The second byte, less 128, is the number of the bytes that have the certificate's length.
+    start = 2 + int.from_bytes(der[1:2]) % 128
+    return der[: start + int.from_bytes(der[2:start])]
 
 
-def _elements(der: bytes) -> Iterator[bytes]:
-    """Return the contents of each element, without its tag and its length."""
-    at = 0
-    while at < len(der):
-        length, at = der[at + 1], at + 2
-        # A long length: this byte, less 128, is the number of bytes that have it.
-        if length > 127:
-            end = at + length - 128
-            length, at = int.from_bytes(der[at:end]), end
-        if at + length > len(der):
-            raise ValueError("an element is incomplete")
-        yield der[at : at + length]
-        at += length
+def _described(block: bytes, certificate: "x509.Certificate") -> Certificate:
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    lifetime = Lifetime(start.timestamp(), end.timestamp())
+    return Certificate(block, certificate, lifetime, _key_kind(certificate))
 
 
-def _seconds(time: bytes) -> float:
-    text = time.decode()
-    # A year of two digits is between 1950 and 2049.
-    if len(text) == len("YYMMDDHHMMSSZ"):
-        text = ("20" if text < "5" else "19") + text
-    return datetime.fromisoformat(f"{text[:8]}T{text[8:]}").timestamp()
+def _key_kind(certificate: "x509.Certificate") -> str:
+    from cryptography.x509.oid import PublicKeyAlgorithmOID as Algorithm
+
+    if certificate.public_key_algorithm_oid == Algorithm.EC_PUBLIC_KEY:
+        return f"ECDSA {_curve_of(certificate)}"
+    kinds = {
+        Algorithm.RSAES_PKCS1_v1_5: "RSA",
+        Algorithm.RSASSA_PSS: "RSA-PSS",
+        Algorithm.DSA: "DSA",
+        Algorithm.ED25519: "Ed25519",
+        Algorithm.ED448: "Ed448",
+    }
+    return kinds.get(certificate.public_key_algorithm_oid, "unknown")
+
+
+def _curve_of(certificate: "x509.Certificate") -> str:
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+    try:
+        key = certificate.public_key()
+    except (UnsupportedAlgorithm, ValueError):
+        return _UNUSUAL_CURVE
+    assert isinstance(key, ec.EllipticCurvePublicKey)
+    # `cryptography` takes explicit parameters for their named curve, but gRPC does not.
+    with_named_curve = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    if with_named_curve not in certificate.tbs_certificate_bytes:
+        return _UNUSUAL_CURVE
+    return _CURVES.get(key.curve.name, _UNUSUAL_CURVE)
