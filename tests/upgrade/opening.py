@@ -5,9 +5,9 @@ from contextlib import contextmanager
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog import Client, NodeConfig
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.log.state_snapshot import read_snapshot
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.system import SystemClock, SystemDisk
 
 
 def set_clock_to_day_after(data, monkeypatch):

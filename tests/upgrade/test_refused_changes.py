@@ -15,7 +15,7 @@ from quorumlog._shared.net.channels import open_channel
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol._pb.quorumlog_pb2_grpc import AdminStub
+from support.grpc_stubs import quorumlog_pb2_grpc
 from support.http_calls import Api
 from support.scrapes import node_in
 from support.waiting import wait_for
@@ -113,7 +113,7 @@ def test_a_cluster_of_both_releases_expires_keys_and_guards_topics(tmp_path):
 async def change_at(address):
     """Not with a client, which may ask the node of release 0.2."""
     async with open_channel(address) as channel:
-        admin = AdminStub(channel)
+        admin = quorumlog_pb2_grpc.AdminStub(channel)
         with pytest.raises(grpc.RpcError, match="event store"):
             await admin.AlterTopic(pb.AlterTopicRequest(name="store", config={"retention_ms": 1}))
         await admin.DeleteTopic(pb.DeleteTopicRequest(name="t"))
