@@ -35,7 +35,6 @@ from quorumlog.server.broker.response_memory import ResponseMemory
 from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
-from quorumlog.server.metadata.description import describe
 from quorumlog.server.partition.bucket.catalog import Catalog
 from quorumlog.server.partition.bucket.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.types import Index, Offset, RaftGroupId, Term
@@ -103,7 +102,7 @@ class BackupService:
         return pb.ClusterDescription(
             cluster_id=broker.metadata.cluster_id,
             time_ms=time_ms,
-            metadata=describe(broker.metadata.contents()),
+            metadata=broker.metadata.snapshot(),
             encrypted=self._logs.is_encrypted,
         )
 

@@ -1,13 +1,15 @@
 """Settings of the replicas of one node."""
 
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from math import inf
 
 from quorumlog.errors import ConfigError
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.journal.config import JournalConfig
+from quorumlog.types import subclassable
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicationConfig:
     """The settings that all replicas of one node share."""
@@ -88,18 +90,23 @@ class ReplicationConfig:
     heartbeats (``quiescence/rest.py``). Then each request that needs the leader of that group must
     call ``GroupHost.wake``."""
 
-    journal: JournalConfig = field(default_factory=JournalConfig)
+    journal: JournalConfig = field(default_factory=JournalConfig, kw_only=True)
 
-    is_alone: bool = False
+    is_alone: bool = field(default=False, kw_only=True)
     """The node has no network. A group of which it is the only member elects it when it opens."""
-    is_read_only: bool = False
+    is_read_only: bool = field(default=False, kw_only=True)
     """Leaders refuse all proposals."""
-    small_backlog: int = 100
+    small_backlog: int = field(default=100, kw_only=True)
     """A replica whose states lack at most this many committed batches or records is ready to lead.
 
     Smaller: transfers wait for states that a new leader would load within milliseconds."""
 
-    def __post_init__(self) -> None:
+    sleep_after_s: InitVar[float | None] = None
+    """The name of ``quiesce_after_s`` in release 0.1."""
+
+    def __post_init__(self, sleep_after_s: float | None) -> None:
+        if sleep_after_s is not None:
+            object.__setattr__(self, "quiesce_after_s", sleep_after_s)
         if self.reserve_bytes < 0:
             raise ConfigError("reserve_bytes must not be negative")
         if self.clock_interval_s <= 0:

@@ -3,9 +3,9 @@
 The node with the smaller id connects. If it cannot, because the advertised address is wrong or a
 firewall blocks this direction, the other node connects after some seconds. The first message in
 each direction is a ``Hello`` with the identity of the sender. Streams of other clusters are
-refused, and so are those of a second process with the id of a connected node. The response to the
-hello offers to continue on plain TCP (:mod:`quorumlog._shared.net.tcp_streams`). Older nodes ignore
-that.
+refused, and so are those of a second process with the id of a connected node, and those of a
+release that is too old. The response to the hello offers to continue on plain TCP
+(:mod:`quorumlog._shared.net.tcp_streams`).
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
+import quorumlog
 from quorumlog._base.runtime.backoff import doubled
 from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog._base.runtime.logger import error_text, get_logger
@@ -36,12 +37,14 @@ from quorumlog.errors import (
     DuplicateNode,
     InvariantViolation,
     NodeRemoved,
+    NodeTooOld,
     ProtocolError,
     QuorumlogError,
     Unavailable,
     WrongCluster,
 )
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.protocol.releases import is_older_peer, older_peer_text
 from quorumlog.protocol.workers import is_further_worker
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
@@ -60,7 +63,7 @@ _ABSENT_BACKOFF_S = 30.0
 node connects itself."""
 _OTHER_NODE_DIALS_S = 3.0
 """The node with the larger id connects when there has been no stream for this time."""
-_OTHER_CLUSTER_LOG_S = 60.0
+_LASTING_REFUSAL_LOG_S = 60.0
 _BREAKS = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError, Unavailable)
 _REFUSALS: dict[str, type[QuorumlogError]] = {
     error.reason: error
@@ -85,10 +88,17 @@ class GrpcPeers:
         metadata: Callable[[], Metadata] = tuple,
         identify: Callable[[str], Awaitable[Introduction]] | None = None,
         queue_bytes: int = DEFAULT_BUDGETS.peer_bytes,
+        release_of_peer: Callable[[NodeId], str] | None = None,
     ) -> None:
         """Without ``certificates``, this node opens its streams in clear text. ``metadata``
         returns that of a new stream. With ``identify``, it watches the addresses of peers that have
-        no stream (``lookout.py``). The send queues of all peers share ``queue_bytes``."""
+        no stream (``lookout.py``). The send queues of all peers share ``queue_bytes``.
+
+        ``release_of_peer`` returns the release of a peer whose hello names none, or empty if that
+        is not known yet. Without it, peers of all releases are accepted."""
+        self._release_of_peer = release_of_peer
+        self._unnamed_releases: set[NodeId] = set()
+        """The peers whose last hello has named no release."""
         self._queues = Account(queue_bytes)
         self._identify = identify
         self._metadata = metadata
@@ -117,7 +127,7 @@ class GrpcPeers:
         self._dials: dict[NodeId, asyncio.Task[None]] = {}
         self._handler: FrameHandler = lambda sender, messages: None
         self._peers_changed = asyncio.Event()
-        self._other_cluster_log = RateLimit(_OTHER_CLUSTER_LOG_S)
+        self._lasting_refusal_log = RateLimit(_LASTING_REFUSAL_LOG_S)
         self._closed = False
 
     # -- PeerTransport -------------------------------------------------------------------------
@@ -165,8 +175,17 @@ class GrpcPeers:
             link = self._link_to(peer)
             if peer not in self._dials:
                 self._dials[peer] = start_task(self._keep_peer(link))
-            elif link.connected and link.address not in (None, self._resolve(peer)):
+            elif link.connected and self._is_outdated(link):
                 link.disconnect()
+
+    def _is_outdated(self, link: PeerLink) -> bool:
+        """Whether the peer has another address now, or has turned out to be too old. A peer that
+        was just downgraded can connect before gossip has its release."""
+        if link.address not in (None, self._resolve(link.peer)):
+            return True
+        if self._release_of_peer is None or link.peer not in self._unnamed_releases:
+            return False
+        return is_older_peer(self._release_of_peer(link.peer))
 
     def _link_to(self, peer: NodeId) -> PeerLink:
         link = PeerLink(peer, lambda: self.timeout_slack_s(peer), self._queues)
@@ -203,6 +222,7 @@ class GrpcPeers:
             process_id=self._process_id,
             address=self._address,
             callee_id=callee_id,
+            release=quorumlog.__version__,
         )
 
     def introduce(self, caller: str = "") -> Introduction:
@@ -240,6 +260,16 @@ class GrpcPeers:
                 "belongs to one node: stop the other process, or start this one with an empty "
                 "directory"
             )
+        self._check_release(hello)
+
+    def _check_release(self, hello: peer_pb2.Hello) -> None:
+        if self._release_of_peer is None:
+            return
+        release = hello.release or self._release_of_peer(NodeId(hello.node_id))
+        if not release:
+            raise Unavailable(f"the release of node {hello.node_id} is not known yet")
+        if is_older_peer(release):
+            raise NodeTooOld(older_peer_text(f"{hello.node_id} at {hello.address}", release))
 
     def answer(self, hello: peer_pb2.Hello) -> peer_pb2.HelloReply:
         try:
@@ -268,7 +298,7 @@ class GrpcPeers:
         if reply.error:
             self.on_refused_caller(hello)
             await context.write(reply.SerializeToString())
-            self._log_refusal("peer_refused", peer, reply)
+            self._log_refusal("peer_refused", peer, reply.error, reply.message)
             return
         stream = _stream_with(peer, context, is_caller=False)
         offering = self._listener.offering(
@@ -276,7 +306,7 @@ class GrpcPeers:
         )
         with closing(stream), offering as reply.tcp_offer:
             await context.write(reply.SerializeToString())
-            await self._carry(self._link_to(peer), hello.process_id, stream)
+            await self._carry(self._link_to(peer), hello, stream)
 
     async def _keep_peer(self, link: PeerLink) -> None:
         identify = self._identify
@@ -310,6 +340,8 @@ class GrpcPeers:
                     backoff_s = _BACKOFF_S[0]
                 except InvariantViolation:
                     raise
+                except NodeTooOld as error:
+                    self._log_refusal("peer_refused", link.peer, error.reason, str(error))
                 except (grpc.aio.AioRpcError, TimeoutError, QuorumlogError) as error:
                     _log.debug(
                         "peer_unreachable", peer=link.peer, address=address, error=str(error)
@@ -344,11 +376,9 @@ class GrpcPeers:
                 raise Unavailable("the stream ended before the hello")
             reply = peer_pb2.HelloReply.FromString(answer)
             if reply.error == WrongCluster.reason:
-                # In its own words, a node of release 0.4 would advise emptying this one.
-                reply.message = _two_clusters(self.hello(), reply.hello)
                 self.on_other_cluster(address, link.peer, reply.hello.cluster_id)
             if reply.error:
-                self._log_refusal("peer_refused_us", link.peer, reply)
+                self._log_refusal("peer_refused_us", link.peer, reply.error, reply.message)
                 if reply.error == NodeRemoved.reason:
                     self.on_removed(reply.message)
                 raise _REFUSALS.get(reply.error, ProtocolError)(reply.message)
@@ -363,28 +393,36 @@ class GrpcPeers:
                 self._certificates,
             )
             try:
-                await self._carry(link, reply.hello.process_id, stream, address)
+                await self._carry(link, reply.hello, stream, address)
             finally:
                 await stream.wait_closed()
 
     async def _carry(
-        self, link: PeerLink, process_id: str, stream: SwitchingStream, address: str | None = None
+        self,
+        link: PeerLink,
+        hello: peer_pb2.Hello,
+        stream: SwitchingStream,
+        address: str | None = None,
     ) -> None:
+        if hello.release:
+            self._unnamed_releases.discard(link.peer)
+        else:
+            self._unnamed_releases.add(link.peer)
         try:
-            await link.run(process_id, stream, self._handler, address)
+            await link.run(hello.process_id, stream, self._handler, address)
         except ProtocolError as error:
             _log.warning("peer_sent_garbage", peer=link.peer, error=str(error))
         except _BREAKS as error:
             _log.debug("peer_stream_broke", peer=link.peer, error=str(error))
 
-    def _log_refusal(self, event: str, peer: NodeId, reply: peer_pb2.HelloReply) -> None:
+    def _log_refusal(self, event: str, peer: NodeId, reason: str, message: str) -> None:
         """Log a refused stream. A node that is not in a cluster yet refuses streams for a moment,
-        which is normal. A node of another cluster does so for as long as it runs."""
-        is_quiet = reply.error == Unavailable.reason
-        if reply.error == WrongCluster.reason:
-            is_quiet = not self._other_cluster_log.allows(asyncio.get_running_loop().time())
+        which is normal. A node of another cluster, or an older one, is refused while it runs."""
+        is_quiet = reason == Unavailable.reason
+        if reason in (WrongCluster.reason, NodeTooOld.reason):
+            is_quiet = not self._lasting_refusal_log.allows(asyncio.get_running_loop().time())
         log = _log.debug if is_quiet else _log.warning
-        log(event, peer=peer, error=reply.message)
+        log(event, peer=peer, error=message)
 
 
 def _two_clusters(caller: peer_pb2.Hello, called: peer_pb2.Hello) -> str:

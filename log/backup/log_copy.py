@@ -23,7 +23,7 @@ A copy can catch up with its log later. That costs only what was appended or com
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -43,7 +43,7 @@ from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_at_mark, header_before, mark_behind
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.types import Index, Offset, Term
+from quorumlog.types import Index, Offset, Term, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -54,6 +54,7 @@ MAX_ROUNDS: Final = 1000
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class CopiedLog:
     """The result of ``backup`` and ``restore``: the copy has the records
@@ -79,8 +80,8 @@ class CopiedLog:
     segments: int
     copied_bytes: int
     reused_bytes: int
-    left_out: tuple[LeftOut, ...] = ()
-    committed_offset: Offset | None = None
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    committed_offset: Offset | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

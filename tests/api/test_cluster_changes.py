@@ -12,7 +12,6 @@ from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeCha
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.server.access.callers import Caller
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_2
 from quorumlog.server.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.server.status.reports.led_groups import LedGroup
 from quorumlog.server.status.reports.replacements import (
@@ -29,7 +28,7 @@ from support.handler_calls import failure
 @pytest.fixture
 async def cluster():
     """Four nodes. The only partition of ``t`` has replicas on three of them."""
-    async with Brokers("abcd", level=LEVEL_0_2) as cluster:
+    async with Brokers("abcd") as cluster:
         await cluster.create("t", replicas=3)
         yield cluster
 
@@ -335,53 +334,18 @@ def test_replacements_are_sent_to_other_nodes() -> None:
         replacements_of(reply)
 
 
-async def upgrade(cluster: Brokers, nodes: str, version: str) -> None:
-    for node in nodes:
-        info = metadata_pb2.Node(
-            id=node, name=f"node-{node}", address=f"{node}:7400", version=version
-        )
-        cluster.tags[node]["ver"] = version
-        await cluster.propose(register_node={"node": info})
-
-
-async def test_the_number_of_voters_is_set_once_every_node_knows_the_setting(
+async def test_the_number_of_voters_can_be_set(
     service: AdminService, cluster: Brokers, caller: Caller
 ) -> None:
-    await upgrade(cluster, "abd", "0.2.0")
-    await upgrade(cluster, "c", "0.1.0")
     request = pb.AlterClusterRequest(metadata_voters=5)
-    error = await failure(service.AlterCluster(request, caller))
-    assert type(error) is InvalidArgument
-    assert "release 0.2 or later (node-c runs 0.1.0)" in str(error)
-    assert cluster.metadata.settings.metadata_voters == 0
-    await upgrade(cluster, "c", "0.2.1")
     assert (await service.AlterCluster(request, caller)).metadata_voters == 5
     error = await failure(service.AlterCluster(pb.AlterClusterRequest(metadata_voters=4), caller))
     assert "metadata_voters must be 3 or 5" in str(error)
 
 
-async def test_a_topic_setting_can_be_used_once_every_node_knows_it(
-    service: AdminService, cluster: Brokers, caller: Caller
-) -> None:
-    await upgrade(cluster, "c", "0.1.0")
-    config = pb.TopicConfig(key_index=True)
-    create = pb.CreateTopicRequest(name="new", config=config)
-    alter = pb.AlterTopicRequest(name="new", config=config)
-    error = await failure(service.CreateTopic(create, caller))
-    assert type(error) is InvalidArgument
-    assert "key_index needs feature level 0.2, but the current level is 0.1" in str(error)
-    # A client that sends all settings does not ask for a new one.
-    config = pb.TopicConfig(key_index=False)
-    await service.CreateTopic(pb.CreateTopicRequest(name="new", config=config), caller)
-    assert type(await failure(service.AlterTopic(alter, caller))) is InvalidArgument
-    await upgrade(cluster, "c", "0.2.0")
-    assert (await service.AlterTopic(alter, caller)).config.key_index
-
-
 async def test_a_voter_that_an_operator_added_is_recorded(
     service: AdminService, cluster: Brokers, caller: Caller
 ) -> None:
-    await upgrade(cluster, "abcd", "0.2.0")
     await service.AddVoter(pb.AddVoterRequest(node="node-d"), caller)
     await service.AddVoter(pb.AddVoterRequest(node="d"), caller)
     assert cluster.metadata.settings.named_voters == ("d",)

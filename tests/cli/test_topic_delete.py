@@ -9,12 +9,8 @@ from cli.runner import invoke
 from quorumlog.cli.output import local_time
 from quorumlog.client.reports.topic_deletion import TopicDeletion
 from quorumlog.errors import Unavailable
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.server.metadata.levels import LEVEL_0_2
-from support.brokers import Brokers
 from support.coordinators import on_nodes
 from support.hooked_cluster import HookedCluster
-from support.virtual_time import simulated
 
 
 @pytest.fixture
@@ -75,15 +71,6 @@ def test_a_cluster_that_keeps_nothing_says_how_to_change_that():
     assert (document["is_kept"], "keep_deleted_s is 0" in document["note"]) == (False, True)
     assert follow(cluster, document["note"]).code == 0
     assert delete(cluster, "second")["is_kept"] is True
-
-
-@simulated
-async def test_a_feature_level_that_is_too_low_is_named():
-    async with Brokers(level=LEVEL_0_2) as brokers:
-        await brokers.create("t")
-        response = await brokers.admin().DeleteTopic(pb.DeleteTopicRequest(name="t"), None)
-        assert response.HasField("kept_until_ms")
-        assert (response.kept_until_ms, "below feature level 0.3" in response.reason) == (0, True)
 
 
 def test_a_full_disk_of_the_topic_is_named_and_nothing_is_promised(keeping):

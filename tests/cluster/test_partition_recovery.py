@@ -10,7 +10,7 @@ from quorumlog.protocol.workers import machine_of
 from support.command_line import run, succeed
 from support.kafka_readers import read_to_end
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_4, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -86,8 +86,8 @@ def test_partitions_continue_on_the_workers_that_have_their_copies(tmp_path):
         assert values(client) == [b"after", b"after", b"before", b"before"]
 
 
-def test_a_node_of_release_0_4_returns_with_an_old_replica_and_gets_the_new_log(tmp_path):
-    cluster, old = LocalCluster(tmp_path, 3), environment_of(RELEASE_0_4)
+def test_a_node_of_release_0_8_returns_with_an_old_replica_and_gets_the_new_log(tmp_path):
+    cluster, old = LocalCluster(tmp_path, 3), environment_of(RELEASE_0_8)
     with ExitStack() as stack:
         kafka = free_address()
         client = start(stack, cluster, {"QUORUMLOG_KAFKA": kafka}, {}, old)

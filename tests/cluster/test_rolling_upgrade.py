@@ -1,4 +1,4 @@
-"""A rolling upgrade from earlier releases under load."""
+"""The upgrade of a cluster in which a program of release 0.1 has written to a replica."""
 
 import os
 import subprocess
@@ -9,9 +9,9 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from examples.local_cluster.node_process import wait_all_serving
-from quorumlog import Client, __version__, follow
+from quorumlog import Client, follow
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_1, RELEASE_0_2, source_of
+from upgrade.release import RELEASE_0_1, source_of
 
 _NODES = 3
 
@@ -39,51 +39,6 @@ def make_node(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [RELEASE_0_1, RELEASE_0_2])
-def test_a_rolling_upgrade_loses_no_record(
-    commit: str, tmp_path: Path, places: list[tuple[str, str]]
-) -> None:
-    release = source_of(commit)
-    nodes = [make_node(number, tmp_path, places, release) for number in range(_NODES)]
-    try:
-        for node in nodes:
-            node.start()
-        wait_all_serving(nodes)
-        with Client(*(listen for listen, _ in places)) as client:
-            client.create_topic("orders", partitions=3, replicas=3)
-            sent: list[bytes] = []
-            with client.producer("orders") as producer:
-
-                def send(count: int) -> None:
-                    values = [b"%d" % number for number in range(len(sent), len(sent) + count)]
-                    for value in values:
-                        producer.send(value, key=value[-1:])
-                    sent.extend(values)
-
-                send(100)
-                for number in range(_NODES):
-                    assert nodes[number].terminate() == 0
-                    send(100)
-                    nodes[number] = make_node(number, tmp_path, places, None)
-                    nodes[number].start()
-                    nodes[number].wait_serving()
-                    send(100)
-                    # Nodes of both releases agree on the metadata.
-                    client.create_topic(f"made-with-{number + 1}-upgraded", replicas=3)
-            with client.consumer("orders", start="earliest", follow=False) as consumer:
-                found = [record.value for record in consumer]
-            assert sorted(found, key=int) == sent
-            wait_for(
-                "all nodes on record with the new release",
-                lambda: {node.version for node in client.cluster_status().nodes} == {__version__},
-            )
-    finally:
-        for node in nodes:
-            if node.running:
-                node.kill()
-
-
-@pytest.mark.slow
 def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
     tmp_path: Path, places: list[tuple[str, str]]
 ) -> None:
@@ -106,9 +61,12 @@ def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
                     check=True,
                 )
                 producer.send(b"after")
-                nodes[0] = make_node(0, tmp_path, places, None)
-                nodes[0].start()
-                nodes[0].wait_serving()
+                for node in nodes[1:]:
+                    assert node.terminate() == 0
+                nodes = [make_node(number, tmp_path, places, None) for number in range(_NODES)]
+                for node in nodes:
+                    node.start()
+                wait_all_serving(nodes)
                 wait_for(
                     "the replica to be replaced",
                     lambda: (

@@ -280,16 +280,6 @@ def test_workers_share_a_certificate_and_a_kafka_address_and_one_that_hangs_is_r
 
 
 @pytest.mark.slow
-def test_further_workers_wait_for_the_feature_level(machine):
-    start(machine, 2, QUORUMLOG_INITIAL_FEATURE_LEVEL="0.2")
-    wait_for("the warning", lambda: events(machine, "workers_wait_for_feature_level"))
-    assert list(pids(machine)) == [0]
-    with Client(machine.listen) as client:
-        client.raise_feature_level()
-        wait_for("the second worker", lambda: client.cluster_status().nodes[0].workers)
-
-
-@pytest.mark.slow
 def test_the_node_ends_with_the_error_of_its_first_worker(machine):
     machine.start({"QUORUMLOG_WORKERS": "2", "QUORUMLOG_KEYS": str(machine.data / "missing")})
     assert machine.wait(60) == 2

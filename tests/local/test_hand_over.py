@@ -19,7 +19,6 @@ from quorumlog.protocol.surroundings import CLOUD_LIBRARY, WORST, Surroundings, 
 from support.shared_directories import is_served, program_on, released_afterwards
 from support.waiting import wait_for
 from upgrade.release import (
-    RELEASE_0_3,
     RELEASE_0_4,
     RELEASE_0_5,
     RELEASE_0_6,
@@ -235,11 +234,10 @@ def test_no_call_fails_or_is_doubled_while_the_directory_changes_hands(path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", [RELEASE_0_3, None], ids=["0.3 first", "0.3 second"])
-def test_programs_of_release_0_3_and_of_this_one_share_one_node(path, first):
+@pytest.mark.parametrize("first", [RELEASE_0_8, None], ids=["0.8 first", "0.8 second"])
+def test_programs_of_release_0_8_and_of_this_one_share_one_node(path, first):
     path.mkdir()
-    (path / "quorumlog.toml").write_text('initial_feature_level = "0.3"')
-    second = None if first else RELEASE_0_3
+    second = None if first else RELEASE_0_8
     with (
         program_on(path, **environment_of(first)) as one,
         program_on(path, **environment_of(second)) as other,
@@ -253,7 +251,7 @@ def test_programs_of_release_0_3_and_of_this_one_share_one_node(path, first):
     wait_for("the end of the node", lambda: not is_served(path), 60)
     with (
         quorumlog.connect(path, exclusive=True) as alone,
-        program_on(path, **environment_of(RELEASE_0_3)) as old,
+        program_on(path, **environment_of(RELEASE_0_8)) as old,
     ):
         alone.list_topics()
         assert old("client.list_topics()").startswith("LogLocked")

@@ -3,14 +3,12 @@
 import asyncio
 import dataclasses
 import itertools
-from unittest.mock import AsyncMock
 
 import msgpack
 import pytest
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, PermissionDenied, Rule, Unavailable
-from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.coordination import AsyncTransaction
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.partitioning import partition_of_key
@@ -52,35 +50,6 @@ def insert(shop, rows):
 def keys_of_partitions(count):
     keys = (b"%d" % number for number in itertools.count())
     return [next(key for key in keys if partition_of_key(key, count) == n) for n in range(count)]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_known_to_client", [True, False])
-async def test_rows_with_event_times_wait_in_order_for_the_feature_level(
-    shop, monkeypatch, is_known_to_client
-) -> None:
-    if not is_known_to_client:  # as if the leader of the table had not applied the raise yet
-        monkeypatch.setattr(LeaderCalls, "require_event_times", AsyncMock())
-    async with MemoryNode(initial_feature_level="0.2") as node, AsyncClient(node.address) as client:
-        shop = dataclasses.replace(shop, client=client)
-        for topic in (shop.topic, "other"):
-            await client.create_topic(topic)
-        with shop.engine.begin() as connection:
-            shop.outbox.add(connection, shop.topic, b"1", timestamp=5)
-        shop.add(b"2")
-        shop.add(b"other", topic="other")
-        assert await shop.relay().drain() == 1
-        with capture_logs() as logs:
-            async with shop.relay():
-                shop.add(b"3")
-                await until(lambda: len(shop.failed()) == 3)
-                for row in shop.failed():
-                    assert (row.is_refused, "raise-level" in row.error) == (False, True)
-                await client.raise_feature_level()
-                await shop.until_empty()
-        assert [each["event"] for each in logs].count("outbox_level_too_low") == 1
-        assert await shop.values() == [b"1", b"2", b"3"]
-        assert (await shop.records())[0].event_time_ms == 5
 
 
 async def test_a_row_with_a_damaged_event_time_is_refused(shop) -> None:

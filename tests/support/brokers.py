@@ -25,7 +25,6 @@ from quorumlog.server.broker.limits import Limits
 from quorumlog.server.cleaning.retention import RetentionConfig
 from quorumlog.server.control.leaders.leader_balance import BalanceConfig
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import NEWEST
 from quorumlog.server.node.core import CoreConfig, Executors, NodeCore, Resources
 from quorumlog.server.partition.bucket.storage import TieringConfig
 from quorumlog.types import METADATA_GROUP
@@ -55,8 +54,8 @@ class Brokers:
     log, retention = LogConfig(), RetentionConfig()
     budgets = DEFAULT_BUDGETS
 
-    def __init__(self, names="abc", level=NEWEST):
-        self.names, self._level = names, level
+    def __init__(self, names="abc"):
+        self.names = names
         self.now_ms = 1001
         self.states, self.tags, self.strangers = {}, defaultdict(dict), []
         self.down, self.forwarded = set(), []
@@ -73,7 +72,7 @@ class Brokers:
         self.nodes = {name: _Node(self, name, self._failures.append) for name in self.names}
         for node in self.nodes.values():
             self._stack.push_async_callback(node.close)
-            await node.controller.start(self.cluster_id, Members(tuple(self.names)), self._level)
+            await node.controller.start(self.cluster_id, Members(tuple(self.names)))
 
     async def __aenter__(self):
         await self.start()
@@ -99,7 +98,7 @@ class Brokers:
             node = _Node(self, name, self._failures.append, self.nodes[name].host.disk)
             self.nodes[name] = node
             self._stack.push_async_callback(node.close)
-            await node.controller.start(self.cluster_id, Members(tuple(self.names)), self._level)
+            await node.controller.start(self.cluster_id, Members(tuple(self.names)))
             self.down.discard(name)
         self.broker, self.services = self.nodes["a"].broker, self.nodes["a"].services
         self.metadata = self.broker.known_metadata

@@ -54,8 +54,8 @@ class ChangingBuckets(Brokers):
 
     log, retention = LogConfig(segment_bytes=16 * 1024), RetentionConfig(interval_s=0.5)
 
-    def __init__(self, names="abc", *, level=None, **settings):
-        super().__init__(names, *([level] if level else []))
+    def __init__(self, names="abc", **settings):
+        super().__init__(names)
         self.bucket = CountingBucket()
         self.settings = settings
         self._tokens = count()

@@ -56,7 +56,7 @@ class Cleaned(Brokers):
     async def power_on(self, name):
         node = self.nodes[name] = _Node(self, name, self._failures.append, self._disks[name])
         self._stack.push_async_callback(node.close)
-        await node.controller.start(self.cluster_id, Members(tuple(self.names)), self._level)
+        await node.controller.start(self.cluster_id, Members(tuple(self.names)))
         self.down.discard(name)
         if name == "b":
             self.leader = node.broker

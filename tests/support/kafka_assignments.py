@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 from quorumlog import AsyncClient
 from quorumlog.server.access.callers import LOCAL_CALLER
-from quorumlog.server.metadata.levels import NEWEST
 from quorumlog.server.node.ports.own_clients import OwnConnection
 from support.brokers import Brokers
 from support.comparison.requests import code
@@ -17,7 +16,7 @@ _TIMEOUT = timedelta(seconds=60)
 
 
 @asynccontextmanager
-async def three_brokers(level=NEWEST):
+async def three_brokers():
     """Yields them, and a connection to one that can make native calls."""
 
     def connect(address):
@@ -25,7 +24,7 @@ async def three_brokers(level=NEWEST):
         return OwnConnection(node.services.methods, LOCAL_CALLER)
 
     async with (
-        Brokers(level=level) as brokers,
+        Brokers() as brokers,
         AsyncClient("a:7400", connector=SimpleNamespace(connect=connect)) as client,
         session_of(brokers) as wire,
     ):

@@ -3,11 +3,12 @@
 from contextlib import contextmanager
 
 import quorumlog
-from examples.local_cluster import free_address
+from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client, NodeConfig
-from quorumlog._base.runtime.background_loop import BackgroundLoop
-from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.log.state_snapshot import read_snapshot
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.system import SystemClock, SystemDisk
+from upgrade.release import environment_of
 
 
 def set_clock_to_day_after(data, monkeypatch):
@@ -33,6 +34,18 @@ def running_node(directory, **settings):
         yield node.address
     finally:
         background.close(node.close())
+
+
+@contextmanager
+def running_process(directory, commit):
+    """A node of that release. None: this one."""
+    node = NodeProcess("node", directory, listen=free_address(), gossip=free_address())
+    node.start(environment_of(commit))
+    try:
+        node.wait_serving()
+        yield node
+    finally:
+        node.terminate()
 
 
 @contextmanager

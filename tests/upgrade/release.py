@@ -29,14 +29,15 @@ RELEASES: Final = {
     (0, 8): RELEASE_0_8,
 }
 
-DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
+DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 8)]
 """The releases to which a cluster can be downgraded."""
 
 REFUSALS: Final = {
+    (0, 1): "Is a directory",
     (0, 2): "format 2",
     **dict.fromkeys([(0, 3), (0, 4), (0, 5)], "run release 0.6 or later"),
 }
-"""What the releases of earlier levels say after the level was raised."""
+"""What the releases of earlier levels say about a directory on which this one has run."""
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]

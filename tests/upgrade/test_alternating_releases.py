@@ -19,11 +19,6 @@ from upgrade import log_sessions
 from upgrade.log_sessions import DIRECTORY, Clock, Files, disk_with
 from upgrade.release import (
     RELEASE_0_1,
-    RELEASE_0_3,
-    RELEASE_0_4,
-    RELEASE_0_5,
-    RELEASE_0_6,
-    RELEASE_0_7,
     RELEASE_0_8,
     source_of,
 )
@@ -60,11 +55,6 @@ class EarlierRelease:
 @pytest.fixture(
     params=[
         pytest.param(RELEASE_0_1, id="0.1", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_3, id="0.3", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_4, id="0.4", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_5, id="0.5", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_6, id="0.6", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_7, id="0.7", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_8, id="0.8"),
     ]
 )

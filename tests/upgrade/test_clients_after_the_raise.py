@@ -1,4 +1,4 @@
-"""The programs of earlier releases use a cluster whose feature level they do not know."""
+"""The programs of earlier releases get the right result from this one, or a refusal."""
 
 import json
 
@@ -10,10 +10,14 @@ from quorumlog.protocol.releases import level_text
 from upgrade.make_losses import TOPICS, lost_ranges
 from upgrade.make_storage import send
 from upgrade.opening import running_node, values
-from upgrade.release import RELEASE_0_3, RELEASES, extract_data
-from upgrade.test_way_back import from_release_0_4_on, run_with
+from upgrade.release import RELEASES, extract_data
+from upgrade.test_way_back import run_with
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+at_level_0_6 = pytest.mark.parametrize(
+    "earlier", [each for each in RELEASES if each >= (0, 6)], ids=level_text
+)
 
 
 @pytest.fixture
@@ -21,7 +25,6 @@ def address(tmp_path):
     """A node at the newest level, with lost offsets and loss guards, also in a deleted topic."""
     extract_data("0.6", tmp_path / "data")
     with running_node(tmp_path / "data/losses/stopped") as address, Client(address) as client:
-        client.raise_feature_level()
         client.alter_cluster(keep_deleted_s=3600)
         client.create_topic("deleted", config={"loss_guard": True})
         send(client, "deleted", b"kept")
@@ -44,7 +47,7 @@ def contents(client):
     return topics, lost_ranges(client)
 
 
-@from_release_0_4_on
+@at_level_0_6
 def test_the_cluster_backup_of_a_release_has_what_it_does_not_know(address, tmp_path, earlier):
     with Client(address) as client:
         for value in (b"in the first backup", b"in the second"):
@@ -57,15 +60,13 @@ def test_the_cluster_backup_of_a_release_has_what_it_does_not_know(address, tmp_
         assert client.describe_topic("guarded").config.loss_guard
 
 
-@from_release_0_4_on
+@at_level_0_6
 def test_a_release_continues_its_backups_and_restores_an_earlier_topic(tmp_path, earlier):
     commit, backups = RELEASES[earlier], tmp_path / "backups"
-    node = running_node(tmp_path / "node", initial_feature_level="0.4")
-    with node as address, Client(address) as client:
+    with running_node(tmp_path / "node") as address, Client(address) as client:
         client.create_topic("t")
         send(client, "t", b"before")
         succeed(commit, address, "cluster", "backup", backups)
-        client.raise_feature_level()
         send(client, "t", b"after")
         succeed(commit, address, "topic", "restore", "t", backups, "--as", "old")
         succeed(commit, address, "cluster", "backup", backups)
@@ -74,39 +75,11 @@ def test_a_release_continues_its_backups_and_restores_an_earlier_topic(tmp_path,
         assert values(client, "new") == [b"before", b"after"]
 
 
-@pytest.mark.parametrize("earlier", [(0, 4), (0, 5)], ids=level_text)
-def test_a_release_verifies_its_backup_but_restores_no_later_level(tmp_path, earlier):
-    """The result would not have the loss guards."""
-    commit, backups, target = RELEASES[earlier], tmp_path / "backups", tmp_path / "target"
-    node = running_node(tmp_path / "node", initial_feature_level="0.4")
-    with node as address, Client(address) as client:
-        client.raise_feature_level()
-        client.create_topic("t")
-        send(client, "t", b"deleted", b"kept")
-        client.delete_before("t", 0, 1)
-        succeed(commit, address, "cluster", "backup", backups)
-    verified = run_with(commit, "-m", "quorumlog", "cluster", "backups", backups, "--verify")
-    assert verified.returncode == 0, verified.stderr
-    refused = run_with(commit, "-m", "quorumlog", "cluster", "restore", backups, target)
+@pytest.mark.parametrize("earlier", [(0, 3), (0, 4), (0, 5)], ids=level_text)
+def test_a_release_of_a_lower_level_refuses_to_take_a_cluster_backup(address, tmp_path, earlier):
+    refused = command(RELEASES[earlier], address, "cluster", "backup", tmp_path / "backups")
     assert refused.returncode
     assert "this release" in refused.stderr
-    assert not target.exists()
-
-
-def test_release_0_3_takes_backups_only_at_its_level(tmp_path):
-    """It cannot read the batches of level 0.4."""
-    backups = tmp_path / "backups"
-    node = running_node(tmp_path / "node", initial_feature_level="0.3")
-    with node as address, Client(address) as client:
-        client.create_topic("t")
-        send(client, "t", b"before")
-        succeed(RELEASE_0_3, address, "cluster", "backup", backups)
-        client.raise_feature_level()
-        refused = command(RELEASE_0_3, address, "cluster", "backup", backups)
-        assert refused.returncode
-        assert "knows the feature levels up to 0.3" in refused.stderr
-        succeed(None, address, "topic", "restore", "t", backups, "--as", "old")
-        assert values(client, "old") == [b"before"]
 
 
 READ = """

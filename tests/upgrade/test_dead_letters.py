@@ -90,50 +90,6 @@ def test_work_repeats_the_records_after_those_that_its_loop_has_repeated(
     assert [each for each in finished if each] == [1, 2, 3] * 2
 
 
-REDRIVE_ALL = """
-import sys, quorumlog
-
-with quorumlog.connect(sys.argv[1]) as client:
-    print(client.group("g").describe().dead_letters["t"], client.group("g").redrive("t"))
-    with client.consumer("t", group="g", follow=False) as consumer:
-        consumer.work(lambda record: print(record.offset), dead_letter_topic="dead")
-"""
-
-
-@pytest.mark.long
-def test_release_0_7_keeps_the_new_keys_and_omits_what_was_discarded(tmp_path):
-    address = f"file:{tmp_path}?exclusive=1"
-    new_keys = {"letter-round/0": b'{"member":1,"round":0}', "stuck/1": b""}
-
-    def reject(record):
-        raise quorumlog.Reject
-
-    def keys_of(client):
-        entries = client.table("quorumlog-group.g").list()
-        return {each.key.partition("/")[0] for each in entries} - {"member", "seat"}
-
-    with quorumlog.connect(address) as client:
-        client.create_topic("t")
-        client.append_at("t", 0, 0, [b""] * 3)
-        group = client.group("g")
-        with client.consumer("t", group="g", follow=False) as consumer:
-            consumer.work(reject, dead_letter_topic="dead")
-        group.discard_dead_letters("t", partition=0, offset=1)
-        client.append_at("t", 0, 3, [b""])
-        group.skip("t", 0, 3)
-        for key, value in new_keys.items():  # those of a member that was killed
-            client.table("quorumlog-group.g").put(key, value)
-        before = keys_of(client)
-    assert before > {"checks-ranges", "letter-round", "letter-marks", "skip", "stuck"}
-    environment = os.environ | {"PYTHONPATH": str(source_of(RELEASE_0_7))}
-    output = subprocess.check_output([sys.executable, "-c", REDRIVE_ALL, address], env=environment)
-    counted, redriven, *offsets = map(int, output.split())
-    assert (counted, redriven, sorted(offsets)) == (2, 2, [0, 2, 3])
-    with quorumlog.connect(address) as client:
-        assert keys_of(client) == before
-        assert client.group("g").describe().dead_letters == {"t": 0}
-
-
 REJECT_ALL = """
 import sys, quorumlog
 

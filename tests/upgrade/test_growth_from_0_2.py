@@ -3,7 +3,7 @@
 import pytest
 
 from examples.local_cluster import NodeProcess, free_address
-from quorumlog import Client, UnsafeChange
+from quorumlog import Client
 from quorumlog.protocol.names import LOCKS_TABLE
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_2, source_of
@@ -41,31 +41,12 @@ def create_with_0_2_and_upgrade(start):
     return start("a")
 
 
-def has_raised_level(client):
-    try:
-        client.raise_feature_level()
-    except UnsafeChange:
-        return False
-    return True
-
-
 def replicas(client, topic):
     return len(client.describe_topic(topic).partitions[0].replicas)
 
 
-def test_internal_tables_grow_onto_nodes_of_release_0_2(start):
+def test_all_topics_grow_when_nodes_join(start):
     with Client(create_with_0_2_and_upgrade(start).listen) as client:
-        old = start("b", RELEASE_0_2)
-        start("c")
-        with Client(old.listen) as of_old:
-            wait_for("three replicas", lambda: replicas(of_old, LOCKS_TABLE) == 3, 90)
-        assert replicas(client, "orders") == 1
-
-
-def test_all_topics_grow_if_the_level_is_raised_before_nodes_join(start):
-    with Client(create_with_0_2_and_upgrade(start).listen) as client:
-        # A restarted node is ready a moment before it has registered its new release.
-        wait_for("the raise", lambda: has_raised_level(client))
         start("b"), start("c")
         for topic in (LOCKS_TABLE, "orders"):
             wait_for("three replicas", lambda topic=topic: replicas(client, topic) == 3, 90)

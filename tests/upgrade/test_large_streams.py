@@ -1,15 +1,13 @@
-"""Long streams and idle subscriptions, between this release and a client or a node of 0.2."""
+"""A client of release 0.2 does not take a short page for the end of a long stream."""
 
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
-from quorumlog.eventstore import CaughtUp, NewEvent
+from quorumlog.eventstore import NewEvent
 from upgrade.release import RELEASE_0_2, source_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -44,34 +42,3 @@ def test_a_client_of_release_0_2_reads_all_short_pages(quorumlog_server):
         [sys.executable, "-c", READ, quorumlog_server], env=environment, text=True
     )
     assert printed.split() == ["0.2.0", "40", "40", "39", "20"]
-
-
-def test_a_node_of_release_0_2_serves_long_streams_and_subscriptions(tmp_path):
-    environment = {"PYTHONPATH": str(source_of(RELEASE_0_2))}
-    node = NodeProcess(
-        "old", tmp_path, listen=free_address(), gossip=free_address(), environment=environment
-    )
-    node.start()
-    try:
-        node.wait_serving()
-        with ThreadPoolExecutor() as threads, Client(node.listen) as client:
-            assert client.cluster_status().nodes[0].version == "0.2.0"
-            store = fill(client)
-            assert [each.version for each in store.load("a")] == [*range(40)]
-            assert [each.version for each in store.read("a", reverse=True)] == [*range(40)][::-1]
-            assert len([*client.list_keys("keys")]) == 20
-            assert [each.name for each in client.list_topics()] == ["keys", "t"]
-
-            first, second = store.subscribe(stream="a"), store.subscribe(stream="b")
-            assert [next(first).version for _ in range(40)] == [*range(40)]
-            assert next(first) == next(second) == CaughtUp(40)
-            waiting = threads.submit(next, second)
-            for version in range(40, 45):
-                with pytest.raises(TimeoutError):
-                    first.next_batch(0.1)
-                store.append("a", NewEvent("", "saved"))
-                assert next(first).version == version
-            store.append("b", NewEvent("", "saved"))
-            assert waiting.result().position == 45
-    finally:
-        node.kill()

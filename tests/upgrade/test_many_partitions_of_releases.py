@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from upgrade.opening import running_process
 from upgrade.release import (
-    RELEASE_0_1,
     RELEASE_0_3,
     RELEASE_0_5,
     RELEASE_0_6,
@@ -15,7 +15,6 @@ from upgrade.release import (
     RELEASE_0_8,
     environment_of,
 )
-from upgrade.test_older_nodes import running
 
 pytestmark = pytest.mark.slow
 
@@ -42,8 +41,7 @@ with Client(sys.argv[1]) as client:
             producer.send_many(backlog, partition=partition)
     kinds = {"follow": False}, {"prefetch_bytes": 2**20}
     consumers = [client.consumer("t", start="earliest", **each) for each in kinds]
-    if sys.argv[2] == "True":
-        consumers.append(client.group_consumer("t", "g", auto_commit_s=5))
+    consumers.append(client.group_consumer("t", "g", auto_commit_s=5))
     for consumer in consumers:
         found = [[] for _ in range(PARTITIONS)]
         with consumer:
@@ -57,11 +55,6 @@ with Client(sys.argv[1]) as client:
 @pytest.mark.parametrize(
     ("client", "node"),
     [
-        pytest.param(None, RELEASE_0_1, id="node-0.1"),
-        pytest.param(None, RELEASE_0_3, id="node-0.3"),
-        pytest.param(None, RELEASE_0_5, id="node-0.5"),
-        pytest.param(None, RELEASE_0_6, id="node-0.6"),
-        pytest.param(None, RELEASE_0_7, id="node-0.7"),
         pytest.param(None, RELEASE_0_8, id="node-0.8"),
         pytest.param(RELEASE_0_3, None, id="client-0.3"),
         pytest.param(RELEASE_0_5, None, id="client-0.5"),
@@ -71,8 +64,7 @@ with Client(sys.argv[1]) as client:
     ],
 )
 def test_a_client_produces_follows_and_replays_many_partitions(tmp_path, client, node):
-    with running(tmp_path, node) as process:
-        has_groups = node != RELEASE_0_1
-        command = [sys.executable, "-c", _PROGRAM, process.listen, str(has_groups)]
+    with running_process(tmp_path, node) as process:
+        command = [sys.executable, "-c", _PROGRAM, process.listen]
         environment = {**os.environ, **environment_of(client)}
         subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=100)

@@ -1,4 +1,4 @@
-"""Repairs between release 0.7 and this one, and a downgrade after them."""
+"""Repairs between release 0.8 and this one, and a downgrade after them."""
 
 from contextlib import ExitStack
 
@@ -19,7 +19,7 @@ from support.corrupt_nodes import (
     zero_page,
 )
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -37,7 +37,7 @@ def start(new=(), old=()):
     for node in new:
         node.start(NO_BACKGROUND)
     for node in old:
-        node.start(environment_of(RELEASE_0_7))
+        node.start(NO_BACKGROUND | environment_of(RELEASE_0_8))
     for node in (*new, *old):
         node.wait_serving(90)
 
@@ -54,10 +54,6 @@ def test_a_new_replica_repairs_a_batch_from_old_peers(cluster):
     run([new.listen], "cluster", "scrub", "t", "--node", new.name)
     problem_with([new.listen], "Corruption", "repaired the record at offset 4 of t/0 from node-")
     assert values[4] in segment.read_bytes()
-    assert "runs release 0.7" in succeed([new.listen], "cluster", "accept-loss", "t", "0")
-    refused = run([old[0].listen], "cluster", "accept-loss", "t", "0", "--yes")
-    assert refused.returncode != 0
-    assert "needs release 0.8" in refused.stderr
 
 
 def test_an_old_replica_repairs_a_sealed_segment_from_new_peers(cluster):
@@ -70,6 +66,7 @@ def test_an_old_replica_repairs_a_sealed_segment_from_new_peers(cluster):
     assert old.terminate() == 0
     flip([old], values[4])
     start(old=[old])
+    run([old.listen], "cluster", "scrub", "t", "--node", old.name)
     wait_for("the repair", lambda: "damaged_segment_mended" in old.output.read_text(), 120)
     wait_for("the new file, which the reopened log puts in place", segment.exists)
     assert values[4] in segment.read_bytes()

@@ -93,6 +93,7 @@ HARMLESS = {
     "quorumlog.peer.v1.BootstrapProposal.level": "It is set only if all founding nodes know it.",
     "quorumlog.peer.v1.BootstrapQuery.node_id": "The caller waits for the coordinator instead.",
     "quorumlog.peer.v1.IdentifyRequest.node_id": "The response names no unreachable nodes.",
+    "quorumlog.peer.v1.Hello.release": "Only later releases refuse a peer for its release.",
     "quorumlog.peer.v1.Hello.callee_id": "Only the advice in a message depends on it.",
     "quorumlog.v1.AppendKeyedRequest.attempt": _NO_EPOCHS,
     "quorumlog.v1.KeyCondition.span": "It comes with a version that no record has.",

@@ -4,21 +4,14 @@ import asyncio
 import os
 import subprocess
 import sys
-from contextlib import ExitStack
 
-import grpc
 import pytest
 
-from examples.local_cluster import NodeProcess, free_address
-from quorumlog import AsyncClient, Client, __version__
-from quorumlog._shared.net.channels import open_channel
+from quorumlog import AsyncClient
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from support.grpc_stubs import quorumlog_pb2_grpc
 from support.http_calls import Api
 from support.scrapes import node_in
-from support.waiting import wait_for
 from upgrade.release import RELEASE_0_2, source_of
 
 OLD_PROGRAM = """
@@ -76,49 +69,3 @@ async def test_http_and_the_command_line_are_refused_without_force(tmp_path, cap
             assert "--force" in capsys.readouterr().err
             assert await asyncio.to_thread(run, [*arguments, "--force"]) == 0
         assert [(t.name, len(t.partitions)) for t in await client.list_topics()] == [("store", 3)]
-
-
-@pytest.mark.cluster
-@pytest.mark.slow
-def test_a_cluster_of_both_releases_expires_keys_and_guards_topics(tmp_path):
-    gossip = free_address()
-    new, old = (
-        NodeProcess(
-            name,
-            tmp_path / name,
-            listen=free_address(),
-            gossip=gossip if name == "new" else free_address(),
-            arguments=["--bootstrap-expect", "2", "--join", gossip],
-            environment={} if name == "new" else {"PYTHONPATH": str(source_of(RELEASE_0_2))},
-        )
-        for name in ("new", "old")
-    )
-    with ExitStack() as stack:
-        for node in (new, old):
-            node.start()
-            stack.callback(node.kill)
-        client = stack.enter_context(Client(new.listen, connect_timeout_s=60))
-        wait_for("both nodes", lambda: len(releases_of(client)) == 2, timeout_s=60)
-        table = client.table("t")
-        table.put("first", b"")
-        client.transfer_leadership("t", 0, releases_of(client)[__version__[:3]])
-        table.put("k", b"", ttl_s=2)
-        client.transfer_leadership("t", 0, releases_of(client)["0.2"])
-        wait_for("the expiry", lambda: table.get("k") is None)
-        client.event_store("store").append("s", NewEvent(1, "e"))
-        client.transfer_leadership("store", 0, releases_of(client)["0.2"])
-        asyncio.run(change_at(new.listen))
-
-
-async def change_at(address):
-    """Not with a client, which may ask the node of release 0.2."""
-    async with open_channel(address) as channel:
-        admin = quorumlog_pb2_grpc.AdminStub(channel)
-        with pytest.raises(grpc.RpcError, match="event store"):
-            await admin.AlterTopic(pb.AlterTopicRequest(name="store", config={"retention_ms": 1}))
-        await admin.DeleteTopic(pb.DeleteTopicRequest(name="t"))
-
-
-def releases_of(client):
-    """The ids of the registered nodes, by release."""
-    return {node.version[:3]: node.id for node in client.cluster_status().nodes if node.standing}

@@ -25,7 +25,7 @@ from support.waiting import wait_for
 from upgrade.make_layers import TYPES
 from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send
 from upgrade.opening import client_of, running_node, values
-from upgrade.release import RELEASES, environment_of, extract_data, level_of
+from upgrade.release import RELEASES, environment_of, extract_data
 
 
 @pytest.fixture(
@@ -102,9 +102,7 @@ def test_a_node(data, release, directory, capsys):
     if is_restored:
         assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
-        assert client.cluster_status().feature_level == (
-            "0.6" if is_restored else level_of(release)
-        )
+        assert client.cluster_status().feature_level == "0.6"
         check_metadata(client)
         check_uploaded(client)
         server = client.cluster_status().nodes[0].address
@@ -114,7 +112,6 @@ def test_a_node(data, release, directory, capsys):
         with client.event_store("accounts", types=TYPES) as store:
             check_account(store, data, "node")
 
-        assert client.raise_feature_level() == "0.6"
         for topic, end in (("clicks", len(CLICKS)), ("expired", 3), ("changelog", 4)):
             with client.producer(topic) as producer:
                 assert producer.send(b"more", key=b"c").offset == end
@@ -222,11 +219,11 @@ def test_the_contexts_of_the_command_line(data, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_shared_directory(data, release):
+def test_a_shared_directory(data):
     with quorumlog.connect(f"file:{data}/shared") as client:
         send(client, "orders", b"more")
         assert values(client, "orders") == [*ORDERS, b"more"]
-        assert client.cluster_status().feature_level == level_of(release)
+        assert client.cluster_status().feature_level == "0.6"
 
 
 @pytest.mark.slow
@@ -242,6 +239,5 @@ def test_an_encrypted_node_with_two_workers(data):
         assert len({each.replicas for each in client.describe_topic("spread").partitions}) == 2
         send(client, "moved", b"more")
         assert values(client, "moved") == [b"kept", b"more"]
-        assert client.raise_feature_level() == "0.6"
     marks = [json.loads(path.read_text())["level"] for path in node.data.rglob("node.json")]
     assert marks == [[0, 6], [0, 6]]

@@ -1,4 +1,4 @@
-"""Release 0.7 reads a log in which scavenging has kept tombstones, and follows a request."""
+"""Release 0.8 reads a log in which scavenging has kept tombstones, and follows a request."""
 
 import os
 import subprocess
@@ -9,10 +9,9 @@ import pytest
 
 import quorumlog
 from examples.local_cluster import LocalCluster
-from quorumlog.errors import NodeTooOld
 from quorumlog.eventstore import STREAM_DELETED, NewEvent
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -21,7 +20,7 @@ STORE = {"key_index": True, "cleanup": "scavenge"}
 _OLD_READER = """
 import sys, quorumlog
 from quorumlog.eventstore import NewEvent
-assert quorumlog.__version__.startswith("0.7") and not hasattr(quorumlog.Client, "scavenge_topic")
+assert quorumlog.__version__.startswith("0.8")
 path, kind = sys.argv[1:]
 owner = quorumlog.open_event_store(path) if kind == "bare" else quorumlog.connect(path)
 with owner:
@@ -59,17 +58,17 @@ def test_after_a_downgrade_streams_are_the_same(tmp_path, kind, rebuilds):
         for run in runs:
             run.unlink()
     command = [sys.executable, "-c", _OLD_READER, path, kind]
-    environment = os.environ | environment_of(RELEASE_0_7)
+    environment = os.environ | environment_of(RELEASE_0_8)
     printed = subprocess.check_output(command, env=environment, text=True)
     assert printed.splitlines() == ["[5]", "[1, 3, 5]", "['cart', 'page']", "6"]
 
 
 @pytest.mark.cluster
-def test_older_followers_carry_a_request_out_and_an_older_leader_refuses_it(tmp_path):
+def test_older_followers_carry_a_request_out_and_so_does_an_older_leader(tmp_path):
     cluster = LocalCluster(tmp_path, 3, environment={"QUORUMLOG_RETENTION_INTERVAL_MS": "200"})
     with ExitStack() as stack:
         for node in cluster.nodes:
-            node.start(None if node.name == "node-1" else environment_of(RELEASE_0_7))
+            node.start(None if node.name == "node-1" else environment_of(RELEASE_0_8))
             stack.callback(node.kill)
         for node in cluster.nodes:
             node.wait_serving(90)
@@ -89,5 +88,4 @@ def test_older_followers_carry_a_request_out_and_an_older_leader_refuses_it(tmp_
         assert (contents.count(b"secret"), contents.count(b"kept")) == (0, 3)
         client.transfer_leadership("s", 0, ids["node-2"])
         assert [event.version for event in store.load("cart")] == [5]
-        with pytest.raises(NodeTooOld, match=r"needs release 0\.8"):
-            client.scavenge_topic("s")
+        client.scavenge_topic("s")

@@ -1,4 +1,4 @@
-"""The consumer of each release continues by itself after the node has closed its connection."""
+"""A consumer, also of release 0.8, continues by itself after the node has closed its connection."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from quorumlog.api.serving.grpc_caller import GrpcCaller
 from support.group_members import send
 from support.scrapes import node_in
 from support.waiting import until
-from upgrade.release import RELEASES, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -25,7 +25,7 @@ with quorumlog.Client(sys.argv[1]) as client, client.consumer("t") as consumer:
 """
 
 
-@pytest.mark.parametrize("commit", [*RELEASES.values(), None])
+@pytest.mark.parametrize("commit", [RELEASE_0_8, None])
 async def test_a_frozen_consumer_gets_each_record_once(tmp_path, commit, monkeypatch):
     def closer(caller, closer=GrpcCaller.closer):
         closers[caller.address()] = closer(caller)

@@ -1,8 +1,6 @@
 """Going back to an earlier release is harmless, or refused before anything is changed."""
 
 import os
-import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -13,12 +11,11 @@ import quorumlog
 from docs.examples import ROOT, examples
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
-from quorumlog.errors import InvalidArgument, UnsafeChange
+from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.releases import level_text
-from quorumlog.protocol.shared_directory import SETTINGS_NAME, is_served
+from quorumlog.protocol.shared_directory import is_served
 from support.command_line import succeed, succeed_json
 from support.waiting import wait_for
-from upgrade.opening import values
 from upgrade.release import (
     DOWNGRADES,
     REFUSALS,
@@ -36,11 +33,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 PAGE = ROOT / "docs" / "operations" / "upgrade-older.md"
 MARK = quorumlog.__version__[2]
 """What the programs below append when they run with this release."""
-
-with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
-from_release_0_4_on = pytest.mark.parametrize(
-    "earlier", [each for each in RELEASES if each >= (0, 4)], ids=level_text
-)
 
 
 @pytest.fixture
@@ -125,23 +117,27 @@ def forget_producer(node, round_number):
         client.delete_before("trimmed", 0, round_number + 1)
 
 
-@with_earlier_levels
-def test_a_release_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_path, earlier):
+@pytest.mark.parametrize("earlier", sorted(REFUSALS.keys() - {(0, 1)}), ids=level_text)
+def test_a_release_of_a_lower_level_refuses_the_directory_and_later_backups(
+    new_node, tmp_path, earlier
+):
     node, commit = new_node("a"), RELEASES[earlier]
-    for number, release in enumerate([commit, None, commit, None]):
-        restart(node, release)
-        use(node, number)
-        forget_producer(node, number)
-    quorumlog.back_up_node(node.data, tmp_path / "before")
-    assert "quorumlog cluster raise-level" in succeed([node.listen], "cluster", "status")
-    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.6"}
-    assert "raise-level" not in succeed([node.listen], "cluster", "status")
+    restart(node, commit)
+    use(node, 0)
+    forget_producer(node, 0)
+    done = run_with(commit, "-m", "quorumlog", "backup", node.data, tmp_path / "before")
+    assert done.returncode == 0, done.stderr
+    restart(node)
+    assert succeed_json([node.listen], "cluster", "status")["feature_level"] == "0.6"
+    use(node, 1)
+    forget_producer(node, 1)
     quorumlog.back_up_node(node.data, tmp_path / "after")
     node.kill()
     assert_is_refused(node, commit, REFUSALS[earlier])
-    restart(node)
-    use(node, 4)
-    forget_producer(node, 4)
+    for number, release in enumerate([RELEASE_0_8, None], 2):
+        restart(node, release)
+        use(node, number)
+        forget_producer(node, number)
 
     restored = new_node("restored")
     refused = run_with(commit, "-m", "quorumlog", "restore", tmp_path / "after", restored.data)
@@ -149,80 +145,23 @@ def test_a_release_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_p
     assert not restored.data.exists()
     done = run_with(commit, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
     assert done.returncode == 0, done.stderr
-    restart(restored, commit)
-    use(restored, 4)
+    restart(restored)
+    assert succeed_json([restored.listen], "cluster", "status")["feature_level"] == "0.6"
+    use(restored, 1)
 
 
-def test_release_0_3_restores_a_cluster_backup_only_from_before_the_raise(new_node, tmp_path):
-    node, restored = new_node("a", "--initial-feature-level", "0.3"), new_node("restored")
+def test_release_0_1_refuses_the_directory(new_node):
+    node = new_node("a")
+    restart(node, RELEASE_0_1)
     restart(node)
     use(node, 0)
-    forget_producer(node, 0)
-    succeed([node.listen], "cluster", "backup", str(tmp_path / "before"))
-    succeed([node.listen], "cluster", "raise-level")
-    succeed([node.listen], "cluster", "backup", str(tmp_path / "after"))
-
-    restore = ("-m", "quorumlog", "cluster", "restore")
-    refused = run_with(RELEASE_0_3, *restore, tmp_path / "after", restored.data)
-    assert refused.returncode
-    assert "was written by a later release" in refused.stderr
-    assert not restored.data.exists()
-    done = run_with(RELEASE_0_3, *restore, tmp_path / "before", restored.data)
-    assert done.returncode == 0, done.stderr
-    restart(restored, RELEASE_0_3)
-    use(restored, 1)
-    forget_producer(restored, 1)
+    node.terminate(60)
+    assert_is_refused(node, RELEASE_0_1, REFUSALS[0, 1])
 
 
-def test_the_steps_of_the_guide_lead_back_to_release_0_3_with_a_bucket(new_node, tmp_path):
-    (bucket := tmp_path / "bucket").mkdir()
-    node = new_node(
-        "a", QUORUMLOG_OBJECT_STORAGE=str(bucket), QUORUMLOG_RETENTION_INTERVAL_MS="100"
-    )
-    for release in (RELEASE_0_3, None):
-        restart(node, release)
-        with Client(node.listen, connect_timeout_s=60) as client:
-            if release:
-                client.create_topic("t", config={"local_retention_ms": 100})
-            client.offset("t", 0, "latest")  # waits for the partition
-            segment = max(node.data.glob("groups/1/*.log"))
-            with client.producer("t") as producer:
-                producer.send(b"old" if release else b"new")
-            wait_for("the upload", lambda segment=segment: not segment.exists(), 60)
-    taken = run_with(None, "-m", "quorumlog", "backup", node.data, tmp_path / "before")
-    assert "For a downgrade to release 0.3, accept it and then copy the bucket" in taken.stderr
-    (advice,) = re.findall("`quorumlog (backup .*?)`", taken.stderr)
-    assert run_with(None, "-m", "quorumlog", *shlex.split(advice)).returncode == 0
-    shutil.copytree(bucket, tmp_path / "copy")
-    succeed([node.listen], "cluster", "raise-level")
-    node.kill()
-    shutil.rmtree(bucket)
-
-    restored = new_node("restored", QUORUMLOG_OBJECT_STORAGE=str(tmp_path / "copy"))
-    done = run_with(RELEASE_0_3, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
-    assert done.returncode == 0, done.stderr
-    restart(restored, RELEASE_0_3)
-    with Client(restored.listen, connect_timeout_s=60) as client:
-        assert values(client, "t") == [b"old", b"new"]
-
-
-def test_release_0_3_runs_on_the_copy_of_a_directory_from_before_the_raise(new_node, tmp_path):
-    (tmp_path / "data").mkdir()
-    (tmp_path / "data" / SETTINGS_NAME).write_text('initial_feature_level = "0.3"')
-    copy = new_node("copy")
-    with quorumlog.connect(tmp_path / "data", exclusive=True) as client:
-        client.table("config").put("mode", b"fast")
-        with client.lock("l"):
-            client.backup(copy.data)
-    restart(copy, RELEASE_0_3)
-    with Client(copy.listen, connect_timeout_s=60) as client:
-        assert client.table("config").get("mode").value == b"fast"
-        client.table("config").put("mode", b"slow")
-
-
-@from_release_0_4_on
+@pytest.mark.parametrize("earlier", DOWNGRADES, ids=level_text)
 def test_a_release_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path, earlier):
-    node = new_node("a", "--initial-feature-level", level_of(level_text(earlier)))
+    node = new_node("a")
     from_node, from_cluster = new_node("b"), new_node("c")
     restart(node)
     use(node, 0)
@@ -253,78 +192,25 @@ with quorumlog.connect(f"file:{sys.argv[1]}") as client:
 """
 
 
-def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path):
+def test_the_first_program_migrates_a_shared_directory_of_release_0_3(tmp_path):
     def use_with(release):
         wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
         return run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path)
 
-    (tmp_path / SETTINGS_NAME).write_text('initial_feature_level = "0.3"')
-    printed = [use_with(release).stdout for release in (None, RELEASE_0_3)]
-    assert printed == [f"{MARK} 0.3\n", f"{MARK}3 0.3\n"]
-    wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
-    with quorumlog.connect(f"file:{tmp_path}") as client:
-        assert client.raise_feature_level() == "0.6"
+    printed = [use_with(release).stdout for release in (RELEASE_0_3, None)]
+    assert printed == ["3 0.3\n", f"3{MARK} 0.6\n"]
     assert REFUSALS[0, 3] in use_with(RELEASE_0_3).stderr
-    assert use_with(None).stdout == f"{MARK}3{MARK} 0.6\n"
+    assert use_with(RELEASE_0_8).stdout == f"3{MARK}8 0.6\n"
 
 
-@from_release_0_4_on
+@pytest.mark.parametrize("earlier", DOWNGRADES, ids=level_text)
 def test_a_release_uses_a_new_shared_directory(tmp_path, earlier):
     level = level_of(level_text(earlier))
-    (tmp_path / SETTINGS_NAME).write_text(f'initial_feature_level = "{level}"')
     for release in (None, RELEASES[earlier], None):
         printed = run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path).stdout
         wait_for("the end of its process", lambda: not is_served(str(tmp_path)), 60)
     _, minor = earlier
     assert printed == f"{MARK}{minor}{MARK} {level}\n"
-
-
-def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
-    node = new_node("a")
-    restart(node, RELEASE_0_1)
-    restart(node)
-    use(node, 0)
-    assert succeed_json([node.listen], "cluster", "status")["feature_level"] == "0.2"
-    node.terminate(60)
-    assert_is_refused(node, RELEASE_0_1, "Is a directory")
-
-
-@with_earlier_levels
-def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node, earlier):
-    commit = RELEASES[earlier]
-    first = new_node("first", "--initial-feature-level", level_of(level_text(earlier)))
-    old = new_node("old", "--join", first.gossip)
-    restart(first)
-    restart(old, commit)
-    with Client(first.listen) as client:
-        with pytest.raises(UnsafeChange, match=f"old runs {level_text(earlier)}"):
-            client.raise_feature_level()
-        restart(old)
-        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.6")
-    # The metadata has no chance to learn of this before the raise.
-    first.pause()
-    old.kill()
-    old.start(settings_of(commit))
-    wait_for("the start", lambda: old.output.read_text().count("node_started") == 3, 60)
-    first.resume()
-    with Client(first.listen) as client:
-        with pytest.raises(UnsafeChange, match="old"):
-            client.raise_feature_level()
-        old.wait_serving(90)
-        restart(old)
-        wait_for("the raise", lambda: is_raised(client), 60)
-        late = new_node("late", "--join", first.gossip)
-        late.start(settings_of(commit))
-        wait_for("the refusal", lambda: "has feature level 0.6" in late.last_output(), 90)
-        assert {node.name for node in client.cluster_status().nodes} == {"first", "old"}
-    restart(late)
-
-
-def is_raised(client):
-    try:
-        return client.raise_feature_level() == "0.6"
-    except UnsafeChange:
-        return False
 
 
 def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
@@ -338,8 +224,6 @@ def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
     with Client(node.listen) as client:
         with pytest.raises(InvalidArgument, match="not a table"):
             client.table("config").get("round")
-        with pytest.raises(InvalidArgument, match="raise-level"):
-            client.alter_topic("config", config={"table": True})
         for command, _ in repair.commands:
             succeed([node.listen], *command.split()[1:])
         for topic in client.list_topics():

@@ -25,7 +25,7 @@ The *manifest* describes a backup. Its ``point_ms`` is the start of the last pas
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import quorumlog
@@ -68,7 +68,7 @@ from quorumlog.replication.group_list import groups_in
 from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.server.node.storage import has_used_bucket
 from quorumlog.server.node.workers.directories import WORKERS, directory_of, further_workers_in
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, subclassable
 
 _MAX_NAMED: Final = 10
 _MAX_ATTEMPTS: Final = 20
@@ -82,6 +82,7 @@ begins to remove records, by default."""
 _log = get_logger(__name__)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeBackup:
     """The result of ``back_up_node``. With ``allow_missing``, it may lack records.
@@ -102,8 +103,8 @@ class NodeBackup:
     skipped: tuple[RaftGroupId, ...]
     copied_bytes: int
     reused_bytes: int
-    left_out: tuple[LeftOut, ...] = ()
-    missing: tuple[str, ...] = ()
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    missing: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def is_node(disk: Disk, directory: str) -> bool:

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, NamedTuple
 
-from quorumlog.types import subscriptable
+from quorumlog.types import subclassable
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -17,7 +17,7 @@ else:
     """The type of a table's values: bytes, or the type of its codec."""
 
 
-@subscriptable
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Entry(Generic[V]):
     """A key of a table with its value.
@@ -47,7 +47,7 @@ class Listing(list[Entry[V]]):
         self.revision = revision
 
 
-@subscriptable
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Change(Generic[V]):
     """A change of one key. The changes of one transaction have the same ``revision``.

@@ -10,6 +10,7 @@ from typing import Final, Literal
 from quorumlog._base.scalars import argument
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.models import AppendedEvents, Event
+from quorumlog.types import subclassable
 
 RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]
 """``waiting``: another runner works on the version. ``building``: readers see an earlier version.
@@ -18,6 +19,7 @@ RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]
 _MIN_LIMIT: Final = 1000
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Progress:
     """The state of a runner at one moment.

@@ -11,13 +11,10 @@ from quorumlog._shared.permissions.policy import Policy
 from quorumlog._shared.permissions.rules import OPERATIONS, name_in, resource_of
 from quorumlog._shared.permissions.subjects import principal_of
 from quorumlog._shared.permissions.tokens import chosen_token, digest_of
-from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.metadata import permissions
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.server.metadata.commands import raise_for
-from quorumlog.server.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_4, check_level
 from quorumlog.server.metadata.state import MetadataState
-from support.brokers import Brokers
 
 PRINCIPALS = st.sampled_from(["a", "b", "anonymous"])
 RESOURCES = [
@@ -107,18 +104,6 @@ def test_a_rule_of_an_earlier_release_names_the_same_checkpoint():
 def test_a_star_inside_a_name_must_begin_an_escape(name):
     with pytest.raises(InvalidArgument, match="only at the end"):
         Rule("a", "read", f"group:{name}")
-
-
-@pytest.mark.parametrize("field", ["add_rules", "remove_rules"])
-@pytest.mark.parametrize(
-    "rule", [("write", "transactional-id:a"), ("consume", "group:a"), ("read", "group:*{2A}")]
-)
-def test_rules_that_release_0_3_cannot_read_wait_for_the_feature_level(field, rule):
-    message = pb.Rule(principal="a", operation=rule[0], resource=rule[1], effect="allow")
-    command = pb.Command(change_permissions={field: [message]})
-    check_level(command, LEVEL_0_4)
-    with pytest.raises(InvalidArgument, match=r"needs feature level 0\.4"):
-        check_level(command, LEVEL_0_3)
 
 
 @pytest.mark.parametrize(
@@ -274,14 +259,3 @@ def test_a_snapshot_with_permissions_has_a_format_that_older_releases_refuse(sta
     restored.restore(state.snapshot())
     assert (restored.policy, restored.snapshot()) == (state.policy, state.snapshot())
     assert [json.loads(each.snapshot())["format"] for each in (MetadataState(), state)] == [5, 6]
-
-
-async def test_permissions_wait_until_every_node_knows_them():
-    async with Brokers("a", level=LEVEL_0_2) as cluster:
-        old = pb.Node(id="b", name="old", address="b:7400", version="0.1.0")
-        await cluster.broker.propose_metadata(pb.Command(register_node=pb.RegisterNode(node=old)))
-        command = pb.Command(change_permissions=pb.ChangePermissions(add_rules=[OPERATOR]))
-        with pytest.raises(
-            InvalidArgument, match=r"permissions needs feature level 0\.2.*old runs 0\.1"
-        ):
-            await apply_command(cluster.broker, command)

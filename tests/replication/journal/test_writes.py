@@ -146,13 +146,12 @@ async def test_groups_that_write_one_after_the_other_share_the_syncs_of_a_slow_d
     assert len(node.disk.synced) == journal_syncs(node) == 2
 
 
-@pytest.mark.parametrize("case", ["level", "alone", "interval", "no journal", "other keys"])
+@pytest.mark.parametrize("case", ["alone", "interval", "no journal", "other keys"])
 @simulated
 async def test_no_journal_is_created_where_it_is_not_allowed(case):
     node = Node(journal=JournalConfig(max_bytes=0) if case == "no journal" else None)
     node.config = replace(node.config, is_alone=case == "alone")
     await node.start(groups=[])
-    node.host.journal.is_allowed = lambda: case != "level"
     node.log_config = LogConfig(
         fsync="interval" if case == "interval" else "always",
         keys=RING if case == "other keys" else None,

@@ -13,7 +13,6 @@ from quorumlog.server.control.placement.balance_plan import BalancePlanner
 from quorumlog.server.control.placement.new_replicas import NewReplicas
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.server.metadata.commands import raise_for
-from quorumlog.server.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.status.reports.usage import Usage
 from support.moving_cluster import TOPIC, MovingCluster
@@ -77,13 +76,6 @@ def test_the_metadata_refuses_two_replicas_on_a_machine_and_a_further_worker_as_
         apply(state, assign_replicas={"group": 1, "wanted": [A, A1]})
     with pytest.raises(InvalidArgument, match="only worker 0"):
         apply(state, set_voters={"voters": [A1, B, C]})
-
-
-def test_a_further_worker_registers_only_at_level_0_3():
-    command = pb.Command(register_node={"node": {"id": A1, "address": "h:1"}})
-    check_level(command, LEVEL_0_3)
-    with pytest.raises(InvalidArgument, match="raise-level"):
-        check_level(command, LEVEL_0_2)
 
 
 def test_the_replicas_of_one_worker_stay_on_its_machine(state):

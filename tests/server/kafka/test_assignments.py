@@ -6,7 +6,6 @@ import pytest
 
 from quorumlog import Rule
 from quorumlog.server.kafka.cluster import broker_id
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.testing import Cluster
 from support.kafka_assignments import (
     UNCLEAN,
@@ -106,15 +105,6 @@ async def test_a_new_number_of_replicas_yields_to_a_concurrent_change(name):
         topic = brokers.metadata.topic("t")
         assert [len(each.target) for each in topic.partitions] == counts
         assert topic.replicas == change.get("replicas", 1)
-
-
-@simulated
-async def test_below_level_0_4_a_move_leaves_the_number_of_replicas_of_the_topic():
-    async with three_brokers(LEVEL_0_3) as (brokers, wire):
-        await brokers.create("t")
-        assert await reassign(wire, "t", [A, B, C]) == OK
-        topic = brokers.metadata.topic("t")
-        assert (len(topic.partitions[0].target), topic.replicas) == (3, 1)
 
 
 @simulated

@@ -1,20 +1,15 @@
 """Concurrent changes of a topic's settings do not combine into one that nobody has asked for."""
 
 import asyncio
-from itertools import permutations
 from types import SimpleNamespace
 
 import pytest
 
 from quorumlog.protocol.topic_config import ORIGINAL, TopicConfig
-from quorumlog.server.kafka.settings.changing import Edit, change_of
-from quorumlog.server.kafka.settings.meaning import policy_of
+from quorumlog.server.kafka.settings.changing import Edit
 from quorumlog.server.kafka.settings.shown import Resource
 from quorumlog.server.kafka.topic_changes import alter_settings
-from quorumlog.server.metadata.levels import LEVEL_0_3
-from support.brokers import Brokers
 from support.hooked_cluster import HookedCluster, client_of
-from support.kafka_wire import session_of
 from support.virtual_time import simulated
 
 EDITS = [Edit("cleanup.policy", "compact"), Edit("retention.ms", "1000")]
@@ -46,16 +41,3 @@ async def test_a_change_that_was_overtaken_is_computed_again(edits, monkeypatch)
     given = {name: text for name, text in topic.kafka_settings.items() if ORIGINAL not in name}
     assert given == {"cleanup.policy": "compact", "retention.ms": "1000"}
     assert len(requests) == 3
-
-
-@simulated
-async def test_below_level_0_4_the_later_change_decides_the_policy():
-    async with Brokers("a", LEVEL_0_3) as brokers, session_of(brokers) as wire:
-        before = TopicConfig()
-        changes = [change_of(wire.node, before, 1, {}, [edit]) for edit in EDITS]
-        for name, order in zip("tu", permutations(changes), strict=True):
-            await brokers.create(name)
-            for change in order:
-                config = change.with_policy(before)
-                await brokers.propose(alter_topic={"name": name, "config": config})
-            assert policy_of(brokers.metadata.topic(name).config) == policy_of(order[-1].config)

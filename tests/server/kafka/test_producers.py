@@ -5,6 +5,7 @@ import random
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 
@@ -12,10 +13,10 @@ from quorumlog import ProtocolError
 from quorumlog.errors import DiskFull, NotLeader
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
+from quorumlog.server.control.controller import Controller
 from quorumlog.server.kafka import refused_batches
 from quorumlog.server.kafka.requests.produce import ROOM_WAIT_S
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_3, NEWEST
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_batches import Sent, built
@@ -34,9 +35,9 @@ class SmallBuffers(Brokers):
 
 
 @asynccontextmanager
-async def leading(names="abc", level=NEWEST):
+async def leading(names="abc"):
     """Node a leads the topic t, which has a replica on each node."""
-    async with SmallBuffers(names, level) as brokers, session_of(brokers) as wire:
+    async with SmallBuffers(names) as brokers, session_of(brokers) as wire:
         await brokers.create("t", 1, len(names), leader="a")
         yield brokers, wire
 
@@ -301,12 +302,11 @@ async def test_a_batch_whose_records_were_deleted_is_recognised_at_the_next_lead
         assert await stored(other, 5) == [5]
 
 
-@pytest.mark.parametrize(("level", "quiet_ms"), [(NEWEST, DAY_MS + 1), (LEVEL_0_3, 0)])
 @simulated
-async def test_a_forgotten_producer_continues_with_its_next_sequence_number(level, quiet_ms):
-    async with leading("a", level) as (brokers, wire):
+async def test_a_forgotten_producer_continues_with_its_next_sequence_number():
+    async with leading("a") as (brokers, wire):
         await codes_of(wire, 0, 1)
-        brokers.now_ms += quiet_ms
+        brokers.now_ms += DAY_MS + 1
         await brokers.broker.delete_before("t", 0, 2)
         assert brokers.broker.next_sequence("t", 0, PRODUCER, 0) is None
         assert await codes_of(wire, 2, 2, 3) == [Code.NONE] * 3
@@ -323,9 +323,9 @@ async def test_a_producer_that_asks_for_a_new_epoch_names_its_present_one(epoch,
         assert (await wire.call(request)).error_code == code
 
 
-async def records_kept_of_many_producers(level):
+async def records_kept_of_many_producers():
     rng = random.Random(1)
-    async with Brokers("a", level) as brokers:
+    async with Brokers("a") as brokers:
         await brokers.create("t", retention_bytes=200_000)
         draft = Draft.of(encode_body([RecordData(b"x" * 50)]), 1)
         for producer in range(1, 4001):
@@ -342,9 +342,10 @@ async def records_kept_of_many_producers(level):
 @pytest.mark.long
 @simulated
 async def test_remembered_producers_do_not_take_the_place_of_the_records_that_a_limit_keeps():
-    without_memory = await records_kept_of_many_producers(LEVEL_0_3)
+    with patch.object(Controller, "_producer_memory", return_value=None):
+        without_memory = await records_kept_of_many_producers()
     assert 0 < without_memory < 2000
-    kept = await records_kept_of_many_producers(NEWEST)
+    kept = await records_kept_of_many_producers()
     assert kept >= 0.9 * without_memory
 
 

@@ -10,11 +10,8 @@ from quorumlog._shared.permissions.tokens import digest_of
 from quorumlog.server.kafka.scram import Login
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.server.metadata.commands import raise_for
-from quorumlog.server.metadata.levels import LEVEL_0_3, check_level
 from quorumlog.server.metadata.state import MetadataState
-from support.brokers import Brokers
-from support.kafka_security import SHA_256, ScramClient, alter_passwords, salted, set_password
-from support.kafka_wire import session_of
+from support.kafka_security import SHA_256, ScramClient, salted
 
 RFC_SALT = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 
@@ -128,10 +125,3 @@ def test_the_name_of_a_password_is_that_of_its_principal(state):
     fields["add_token"]["principal"] = "ops"
     with pytest.raises(InvalidArgument, match="MECHANISM:PRINCIPAL"):
         change(state, **fields)
-
-
-async def test_passwords_wait_for_the_feature_level():
-    with pytest.raises(InvalidArgument, match=r"needs feature level 0\.4"):
-        check_level(pb.Command(change_permissions=password_change("user", "pencil")), LEVEL_0_3)
-    async with Brokers("a", level=LEVEL_0_3) as brokers, session_of(brokers) as wire:
-        assert await alter_passwords(wire, set_password("ann", "x")) == ["UNSUPPORTED_VERSION"]

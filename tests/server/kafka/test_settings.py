@@ -17,7 +17,6 @@ from quorumlog.server.kafka.settings import shown
 from quorumlog.server.kafka.settings.changing import Edit, Operation, change_of
 from quorumlog.server.kafka.settings.definitions import DEFINITIONS
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_3, NEWEST
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_assignments import create, three_brokers
@@ -51,8 +50,8 @@ class Settings:
 
 
 @asynccontextmanager
-async def node_with_a_bucket(level=NEWEST):
-    async with Brokers("a", level) as brokers, session_of(brokers) as wire:
+async def node_with_a_bucket():
+    async with Brokers("a") as brokers, session_of(brokers) as wire:
         brokers.broker.check_has_bucket = lambda: None
         yield wire.node
 
@@ -180,10 +179,9 @@ OF_RELEASE_0_3 = {
 }
 
 
-@pytest.mark.parametrize("level", [LEVEL_0_3, NEWEST])
 @simulated
-async def test_values_that_only_release_0_3_has_accepted_keep_their_meaning(level):
-    async with node_with_a_bucket(level) as node:
+async def test_values_that_only_release_0_3_has_accepted_keep_their_meaning():
+    async with node_with_a_bucket() as node:
         for line, fields in OF_RELEASE_0_3.items():
             topic = Settings(node)
             topic.edit(with_kafka_edits({}, line.split()))
@@ -243,25 +241,6 @@ async def test_more_replicas_than_a_majority_cannot_be_promised():
     async with node_with_a_bucket() as node:
         with pytest.raises(Refusal, match="set it to 2"):
             Settings(node).edit({"min.insync.replicas": "3"})
-
-
-@simulated
-async def test_below_the_feature_level_only_settings_that_need_no_text_are_accepted():
-    async with node_with_a_bucket(LEVEL_0_3) as node:
-        topic = Settings(node)
-        for name, value in (
-            ("max.message.bytes", "1000000"),
-            ("message.timestamp.type", "LogAppendTime"),
-            ("message.timestamp.after.max.ms", "5"),
-            ("message.timestamp.difference.max.ms", "5"),
-            ("compression.type", "gzip"),
-            ("cleanup.policy", ""),
-            *TIERED.items(),
-        ):
-            with pytest.raises(Refusal, match=f"{name} .* needs feature level 0.4"):
-                topic.edit({name: value})
-        topic.edit(TIERED | {"max.message.bytes": "1048588", "segment.ms": "5"})
-        assert (topic.config, topic.stored) == (TopicConfig(local_retention_ms=7), {})
 
 
 # -- producing -------------------------------------------------------------------------------------

@@ -12,7 +12,6 @@ from quorumlog.backups.cluster.restoring import topic as restoring
 from quorumlog.errors import (
     CodecUnavailable,
     ConditionFailed,
-    InvalidArgument,
     InvalidBatch,
     Overloaded,
     ProtocolError,
@@ -41,7 +40,7 @@ from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.translation import NO_METHODS, translated
 from quorumlog.server.kafka.batches import incoming
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, NEWEST
+from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.partition.values import Fetch
 from quorumlog.types import ABSENT, RecordData
 from server.tiering.test_reads import Tiered
@@ -61,8 +60,8 @@ VALUES = [each.value for each in RECORDS]
 
 
 @asynccontextmanager
-async def leading(level=NEWEST, names="a", **config):
-    async with Brokers(names, level) as brokers, session_of(brokers) as wire:
+async def leading(names="a", **config):
+    async with Brokers(names) as brokers, session_of(brokers) as wire:
         await brokers.create("t", 1, len(names), leader="a", **config)
         yield brokers, wire
 
@@ -114,18 +113,6 @@ async def test_replicas_store_and_consumers_get_the_bytes_that_were_sent():
         assert await fetched(wire, 3) == b"".join(
             (10 * n).to_bytes(8) + batch[8:12] + term + batch[16:] for n, batch in enumerate(sent)
         )
-
-
-@simulated
-async def test_below_the_feature_level_nothing_new_is_stored_or_sent():
-    async with leading(LEVEL_0_3) as (brokers, wire):
-        await wire.produce("t", built(RECORDS, "lz4"))
-        await brokers.broker.produce("t", 0, native(is_compressed=True))
-        assert [it.header.codec for it in stored(brokers)] == [CODEC_NONE, CODEC_ZSTD]
-        assert methods_in(await fetched(wire)) == [0, 0]
-        request = pb.AlterTopicRequest(name="t", config={"compression": "lz4"})
-        with pytest.raises(InvalidArgument, match=r"compression needs feature level 0\.4"):
-            await brokers.admin().AlterTopic(request, LOCAL_CALLER)
 
 
 @pytest.mark.parametrize("form", ODD_FORMS)

@@ -334,11 +334,11 @@ async def test_asking_for_a_reserved_name_creates_no_topic(cluster, reserved):
 
 @pytest.mark.slow
 def test_a_topic_that_cannot_be_created_yet_delays_no_other_one():
-    """Below level 0.4, a node that is drained and down cannot get the third replica."""
-    with Cluster(nodes=3, kafka="auto", initial_feature_level="0.3") as cluster:
+    """A node that is drained, empty and down cannot get the third replica."""
+    with Cluster(nodes=3, kafka="auto") as cluster:
         native = cluster.client()
-        native.create_topic("old", 6)
         native.drain_node(cluster.nodes[2].name)
+        native.create_topic("old", 6, replicas=2)
         cluster.nodes[2].kill()
         with closing(Admin(cluster.nodes[0].kafka_address)) as admin:
 

@@ -14,11 +14,10 @@ from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.transactions import limits
 from quorumlog.server.transactions.ends import Ends
 from quorumlog.server.transactions.node import NodeTransactions
-from support.brokers import Brokers
 from support.coordinators import in_cluster
-from support.kafka_groups import become_member, commit, find, leave, wire_to
-from support.kafka_transactions import TRANSACTION_KEY, WireProducer
-from support.kafka_wire import schema, session_of
+from support.kafka_groups import become_member, commit, leave, wire_to
+from support.kafka_transactions import WireProducer
+from support.kafka_wire import schema
 
 pytestmark = pytest.mark.long
 
@@ -397,11 +396,3 @@ def test_an_id_and_a_timeout_have_limits():
             assert await WireProducer(cluster, 2, name).init() == Code.INVALID_REQUEST
 
     run(test, size=1)
-
-
-async def test_a_cluster_below_the_level_says_what_to_do():
-    async with Brokers("a", level=(0, 3)) as brokers, session_of(brokers) as wire:
-        response = await find(wire, "x", TRANSACTION_KEY)
-        assert response.error_code == Code.UNSUPPORTED_VERSION
-        assert "feature level 0.4" in response.error_message
-        assert not brokers.metadata.has_topic(KAFKA_TRANSACTIONS)

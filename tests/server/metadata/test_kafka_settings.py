@@ -6,7 +6,6 @@ from quorumlog import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import MAX_KAFKA_SETTINGS_BYTES, ORIGINAL
 from quorumlog.server.access.callers import LOCAL_CALLER
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.state import MetadataState
 from support.brokers import Brokers
 from support.cluster_backups import at_a_site
@@ -45,15 +44,6 @@ async def test_they_are_bounded_also_over_several_changes():
             with pytest.raises(InvalidArgument, match="must"):
                 await alter(brokers, kafka_settings=edits)
         assert brokers.metadata.topic("t").kafka_settings == {"a": half}
-
-
-@simulated
-async def test_they_wait_for_the_feature_level():
-    async with Brokers("a", LEVEL_0_3) as brokers:
-        await brokers.create("t")
-        with pytest.raises(InvalidArgument, match=r"kafka_settings needs feature level 0\.4"):
-            await alter(brokers, kafka_settings=EDITS)
-        assert b"kafka" not in brokers.metadata.snapshot()
 
 
 @pytest.mark.long

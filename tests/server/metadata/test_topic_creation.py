@@ -7,7 +7,6 @@ from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.restored_topics import stage_topic
 from quorumlog.server.admin.topics import creation
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_3, check_level
 from support.brokers import Brokers
 from support.virtual_time import simulated
 
@@ -75,18 +74,6 @@ async def test_a_node_that_was_emptied_gets_no_replica():
         late = {"name": "t", "partitions": 1, "replicas": 3, "candidates": [*"abc"]}
         with pytest.raises(InvalidArgument, match="only 2 nodes"):
             await brokers.propose(create_topic=late | {"uses_drained": True})
-
-
-@simulated
-async def test_below_level_0_4_only_commands_of_earlier_releases_are_used():
-    async with Brokers(level=LEVEL_0_3) as brokers:
-        assert await created(brokers, "ab") == {"abc"}
-        check_level(creation(brokers.broker, "u", 1, 0, {}), LEVEL_0_3)
-        with pytest.raises(InvalidArgument, match=r"needs feature level 0\.4"):
-            creation(brokers.broker, "u", 1, 0, {}, assignments=["a"])
-        await brokers.propose(drain_node={"node": "c"})
-        with pytest.raises(Unavailable, match="2 of 3 are up"):
-            creation(brokers.broker, "u", 1, 0, {})
 
 
 @simulated

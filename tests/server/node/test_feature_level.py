@@ -13,20 +13,31 @@ from quorumlog import AsyncClient, NodeConfig
 from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.errors import (
     ConfigError,
-    InvalidArgument,
     InvariantViolation,
     LogLocked,
     UnsafeChange,
     UnusableDirectory,
 )
 from quorumlog.log.format.batch import Draft, Kind
-from quorumlog.server.metadata import levels
-from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_6
+from quorumlog.server.admin import cluster as cluster_admin
+from quorumlog.server.metadata import level_raise, levels
+from quorumlog.server.metadata.levels import LEVEL_0_6
+from quorumlog.server.node import identity
 from quorumlog.server.node.joining.peer_port import NodePeerPort
 from quorumlog.server.node.storage import DataDirectory
 from support.scrapes import node_in
 from support.waiting import until
+
+NEXT = (0, 7)
+
+
+@pytest.fixture
+def next_level(monkeypatch):
+    """This release knows one more level, and new clusters still begin below it."""
+    for module in (levels, level_raise, cluster_admin):
+        monkeypatch.setattr(module, "LEVELS", (*levels.LEVELS[:5], NEXT))
+    for module in (cluster_admin, identity):
+        monkeypatch.setattr(module, "NEWEST", NEXT)
 
 
 def identity_of(node):
@@ -43,16 +54,14 @@ def mark_of(node):
     return tuple(identity_of(node)["level"])
 
 
-async def start(stack, directory, initial_levels):
-    """Form a cluster of one node for each of ``initial_levels``."""
+async def start(stack, directory, names):
     nodes = []
-    for name, level in zip("abc", initial_levels, strict=False):
+    for name in names:
         node = node_in(
             directory / name,
             name=name,
-            bootstrap_expect=len(initial_levels),
+            bootstrap_expect=len(names),
             join=tuple(each.gossip_address for each in nodes),
-            initial_feature_level=level,
         )
         nodes.append(await stack.enter_async_context(node))
     for node in nodes:
@@ -72,91 +81,73 @@ async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("level", "file_format"), [("0.2", 1), ("0.3", 2), ("0.4", 2)])
-async def test_a_cluster_keeps_a_lower_level_until_it_is_raised(tmp_path, level, file_format):
-    async with node_in(tmp_path, initial_feature_level=level):
-        pass
+async def test_a_cluster_keeps_its_level_until_it_is_raised(tmp_path, next_level):
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         status = await client.cluster_status()
-        assert (status.feature_level, status.available_feature_level) == (level, "0.6")
-        assert format_of(node) == file_format
-        assert mark_of(node) < LEVEL_0_6
-        assert [await client.raise_feature_level() for _ in range(2)] == ["0.6", "0.6"]
-        assert (format_of(node), mark_of(node)) == (2, LEVEL_0_6)
-    async with node_in(tmp_path, initial_feature_level=level) as node:
-        assert node.broker.metadata.level == LEVEL_0_6
+        assert (status.feature_level, status.available_feature_level) == ("0.6", "0.7")
+        assert mark_of(node) == LEVEL_0_6
+        assert [await client.raise_feature_level() for _ in range(2)] == ["0.7", "0.7"]
+        assert mark_of(node) == NEXT
+    async with node_in(tmp_path) as node:
+        assert node.broker.metadata.level == NEXT
 
 
-async def test_a_raise_goes_as_far_as_the_releases_of_the_nodes_allow(tmp_path, monkeypatch):
-    monkeypatch.setattr(quorumlog, "__version__", "0.3.0")
-    async with (
-        node_in(tmp_path, name="a", initial_feature_level="0.2") as node,
-        AsyncClient(node.address) as client,
-    ):
-        assert (await client.cluster_status()).available_feature_level == "0.3"
-        assert await client.raise_feature_level() == "0.3"
-        with pytest.raises(UnsafeChange, match=r"level 0\.4 needs .* a runs 0\.3\.0"):
+async def test_a_raise_needs_the_release_on_every_node(tmp_path, next_level, monkeypatch):
+    monkeypatch.setattr(quorumlog, "__version__", "0.6.0")
+    async with node_in(tmp_path, name="a") as node, AsyncClient(node.address) as client:
+        assert (await client.cluster_status()).available_feature_level == "0.6"
+        with pytest.raises(UnsafeChange, match=r"level 0\.7 needs .* a runs 0\.6\.0"):
             await client.raise_feature_level()
-        assert mark_of(node) == LEVEL_0_3
+        assert mark_of(node) == LEVEL_0_6
 
 
 @pytest.mark.slow
-async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_path):
+async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_path, next_level):
     async with AsyncExitStack() as stack:
-        a, b, c = await start(stack, tmp_path, ["", "0.2", ""])
+        a, b, c = await start(stack, tmp_path, "abc")
         client = await stack.enter_async_context(AsyncClient(a.address, b.address))
         await c.close()
-        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.6, but c does not"):
+        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.7, but c does not"):
             await client.raise_feature_level()
-        assert [format_of(node) for node in (a, b, c)] == [1, 1, 1]
-        assert a.broker.metadata.level == LEVEL_0_2
+        assert [mark_of(node) for node in (a, b, c)] == [LEVEL_0_6] * 3
+        assert a.broker.metadata.level == LEVEL_0_6
         again = replace(c.config, listen=c.address, gossip=c.gossip_address)
         c = await stack.enter_async_context(quorumlog.Node(again))
         await c.wait_ready(60)
         await until(lambda: is_raised(client))
-        assert [format_of(node) for node in (a, b, c)] == [2, 2, 2]
+        assert [mark_of(node) for node in (a, b, c)] == [NEXT] * 3
 
 
 @pytest.mark.slow
-async def test_a_raise_names_a_node_that_is_silent(tmp_path, monkeypatch):
+async def test_a_raise_names_a_node_that_is_silent(tmp_path, next_level, monkeypatch):
     monkeypatch.setattr(NodePeerPort, "require_level", lambda *_: asyncio.Event().wait())
     async with AsyncExitStack() as stack:
-        a, b = await start(stack, tmp_path, ["0.2", "0.2"])
+        a, b = await start(stack, tmp_path, "ab")
         client = await stack.enter_async_context(AsyncClient(a.address))
         with pytest.raises(UnsafeChange, match=r"but [ab] does not \(no response at"):
             await client.raise_feature_level()
-        assert [format_of(node) for node in (a, b)] == [1, 1]
+        assert [mark_of(node) for node in (a, b)] == [LEVEL_0_6] * 2
 
 
 async def is_raised(client):
     try:
-        return await client.raise_feature_level() == "0.6"
+        return await client.raise_feature_level() == "0.7"
     except UnsafeChange:  # the leader has not connected to the restarted node yet
         return False
 
 
-async def test_a_raise_that_was_interrupted_can_be_repeated(tmp_path):
-    async with node_in(tmp_path, initial_feature_level="0.2") as node:
-        await node._bootstrap.require_level(LEVEL_0_6)
+async def test_a_raise_that_was_interrupted_can_be_repeated(tmp_path, next_level):
+    async with node_in(tmp_path) as node:
+        await node._bootstrap.require_level(NEXT)
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
-        assert (await client.cluster_status()).feature_level == "0.2"
-        assert await client.raise_feature_level() == "0.6"
+        assert (await client.cluster_status()).feature_level == "0.6"
+        assert await client.raise_feature_level() == "0.7"
 
 
-@pytest.mark.parametrize("level", ["0.2", "0.3"])
-async def test_a_node_that_has_missed_the_raise_marks_its_directory(tmp_path, level):
-    async with node_in(tmp_path, initial_feature_level=level) as node:
-        await node._controller._proposer.set_first_level(LEVEL_0_6)
-        await until(lambda: (format_of(node), mark_of(node)) == (2, LEVEL_0_6))
-
-
-async def test_the_leader_refuses_a_command_above_the_level_from_any_source(tmp_path, monkeypatch):
-    monkeypatch.setitem(levels._LEVEL_OF, ("Command", "allocate_producer"), LEVEL_0_3)
-    command = metadata_pb2.Command(allocate_producer={})
-    async with node_in(tmp_path, initial_feature_level="0.2") as node:
-        with pytest.raises(InvalidArgument, match="quorumlog cluster raise-level"):
-            await node._controller.propose_here(command.SerializeToString())
-        assert node.broker.metadata.next_producer_id == 1
+async def test_a_node_that_has_missed_the_raise_marks_its_directory(tmp_path, next_level):
+    async with node_in(tmp_path) as node:
+        await node._controller._proposer.set_first_level(NEXT)
+        await until(lambda: mark_of(node) == NEXT)
 
 
 @pytest.mark.long
@@ -176,9 +167,9 @@ def test_a_directory_of_a_higher_level_is_refused_and_not_changed(tmp_path):
     assert (tmp_path / "node.json").read_text() == text
 
 
-@pytest.mark.parametrize("level", ["0.1", "0.5", "new"])
+@pytest.mark.parametrize("level", ["0.1", "0.4", "0.5", "new"])
 def test_an_unknown_initial_level_is_refused(level):
-    with pytest.raises(ConfigError, match=rf"must be one of 0\.2, 0\.3, 0\.4, 0\.6, not '{level}'"):
+    with pytest.raises(ConfigError, match=rf"must be 0\.6, not '{level}': remove the setting"):
         NodeConfig(initial_feature_level=level)
 
 

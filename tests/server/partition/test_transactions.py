@@ -26,7 +26,6 @@ from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.server.access.callers import LOCAL_CALLER
 from quorumlog.server.admin import scavenging
 from quorumlog.server.kafka.batches import incoming
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.partition.producer_states import producer_states
 from quorumlog.server.partition.transactions import (
     Confirmation,
@@ -218,16 +217,6 @@ async def test_a_key_index_and_transactions_exclude_each_other():
         await asyncio.sleep(2)
         with pytest.raises(InvalidArgument, match="has had transactions"):
             await brokers.broker.keyed.find("t", 0).read(KeyRead(b"x", 0))
-
-
-@simulated
-async def test_transactions_need_feature_level_0_4():
-    async with Brokers("a", LEVEL_0_3) as brokers:
-        await brokers.create("t")
-        writer = Writer(brokers.broker, 1)
-        for call in (writer.send(b"x"), writer.end(ABORT)):
-            with pytest.raises(InvalidArgument, match=r"needs feature level 0\.4"):
-                await call
 
 
 async def listed(wire, isolation_level, timestamp=-1):

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
+from quorumlog.errors import Unavailable, UnsafeChange
 from quorumlog.log.format.batch import Draft, iterate_batches
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.paging import KeyRead
@@ -16,8 +16,6 @@ from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.server.admin import scavenging
 from quorumlog.server.cleaning.retention import RetentionConfig
-from quorumlog.server.metadata import level_raise
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.partition.bucket.reader import BucketReader
 from quorumlog.server.partition.bucket.storage import ObjectStorage
 from quorumlog.server.tiering import deletions
@@ -423,25 +421,18 @@ async def test_a_restored_cluster_reads_what_erasure_has_left_of_the_objects_in_
 
 @pytest.mark.slow
 @simulated
-async def test_a_cleanup_that_cannot_reach_the_objects_is_refused_or_reported(monkeypatch):
-    store = Store()
-    store._level = LEVEL_0_3
-    async with store:
+async def test_a_cleanup_that_cannot_reach_the_objects_is_refused_or_reported():
+    async with Store() as store:
         await store.opened()
-        for uploads in ({}, {"local_retention_bytes": -1}):
-            with pytest.raises(InvalidArgument, match=r"needs feature level 0\.4"):
-                await store.alter(**SCAVENGE | uploads)
         with pytest.raises(UnsafeChange, match="has records in object storage"):
             await store.alter(cleanup="compact", local_retention_bytes=-1)
         await store.delete_stream("gone")
-        for cleanup, obstacle in (("compact", Obstacle.COMPACT), ("scavenge", Obstacle.LEVEL)):
-            config = SCAVENGE | {"cleanup": cleanup, "local_retention_bytes": -1}
-            await store.propose(alter_topic={"name": "t", "config": config})
-            await asyncio.sleep(ROUND_S)
-            assert store.status().obstacle is obstacle
-        assert not store.catalog().encode().startswith(b"QLG")
-        monkeypatch.setattr(level_raise, "mark_directories", AsyncMock())  # these nodes have none
-        await store.propose(raise_level={"level": "0.4"})
+        config = SCAVENGE | {"local_retention_bytes": -1}
+        await store.propose(alter_topic={"name": "t", "config": config | {"cleanup": "compact"}})
+        await asyncio.sleep(ROUND_S)
+        assert store.status().obstacle is Obstacle.COMPACT
+        assert store.with_events_of("gone")
+        await store.propose(alter_topic={"name": "t", "config": config})
         await asyncio.sleep(ROUND_S)
         assert store.with_events_of("gone") == []
         assert store.status().obstacle is None

@@ -98,9 +98,6 @@ def test_a_stream_is_erased_and_a_node_restored_from_an_earlier_backup_has_the_o
 
         with client_of(node) as client:
             client.event_store("events").delete("person")
-            wait_for("the problem", lambda: stuck(client), 60)
-            assert "needs feature level 0.4" in stuck(client)[0]
-            client.raise_feature_level()
             wait_for("the erasure", lambda: not objects_with(b"personal"), 60)
             wait_for("the end of the problem", lambda: not stuck(client), 60)
             assert texts(client, "shop") == ["first", "last"]

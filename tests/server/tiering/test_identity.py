@@ -10,7 +10,6 @@ from quorumlog._base.ports import MemberState
 from quorumlog.errors import UnsafeChange
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.server.control.leaders.leader_balance import BalanceConfig
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.partition.bucket.storage import PATIENCE_S
 from quorumlog.server.tiering import object_check
 from quorumlog.types import METADATA_GROUP
@@ -67,7 +66,7 @@ async def test_uploads_that_wait_for_long_are_a_failure():
 @pytest.mark.parametrize("fault", WRONG)
 @simulated
 async def test_a_single_node_with_wrong_settings_changes_nothing_until_they_are_corrected(fault):
-    async with ChangingBuckets("a", level=LEVEL_0_3) as cluster:
+    async with ChangingBuckets("a") as cluster:
         await cluster.tiered(on="a")
         await cluster.tiered("deleted", on="a")
         await cluster.restart_with("a", **(settings := WRONG[fault]()))

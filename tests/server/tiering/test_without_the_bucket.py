@@ -6,8 +6,6 @@ import time
 import pytest
 
 from quorumlog import AsyncClient, QuotaExceeded
-from quorumlog.protocol.releases import level_text
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from support.group_members import send, take
 from support.http_calls import Api
 from support.kafka_wire import connected
@@ -89,11 +87,10 @@ async def test_the_age_of_a_backlog_is_exact_while_the_bucket_responds(tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("level", [LEVEL_0_3, LEVEL_0_4], ids=level_text)
-async def test_stored_bytes_count_the_bucket_from_feature_level_0_4_on(tmp_path, level):
+async def test_stored_bytes_count_the_bucket(tmp_path):
     size_bytes = RECORDS * len(VALUE)
     async with (
-        node_with_bucket(tmp_path, initial_feature_level=level_text(level)) as node,
+        node_with_bucket(tmp_path) as node,
         AsyncClient(node.address) as client,
     ):
         await fill(client)
@@ -110,10 +107,9 @@ async def test_stored_bytes_count_the_bucket_from_feature_level_0_4_on(tmp_path,
         async def has_room():
             return 0 < await used() < size_bytes
 
-        if level == LEVEL_0_4:
-            await until(is_full)
-            with pytest.raises(QuotaExceeded, match="in object storage"):
-                await send(client, "orders", [b"more"])
-            await client.delete_before("orders", 0, RECORDS)
+        await until(is_full)
+        with pytest.raises(QuotaExceeded, match="in object storage"):
+            await send(client, "orders", [b"more"])
+        await client.delete_before("orders", 0, RECORDS)
         await until(has_room)
         await send(client, "orders", [b"more"])

@@ -16,7 +16,7 @@ from quorumlog import Client, Unavailable, __version__
 from quorumlog._base.runtime.system import environment_without_settings
 from quorumlog.protocol.releases import level_text
 from support.waiting import wait_for
-from upgrade.release import DOWNGRADES, REFUSALS, RELEASES, environment_of, level_of
+from upgrade.release import DOWNGRADES, RELEASES, environment_of, level_of
 from upgrade.rolling.history import Stored, prepare, violations
 
 _PATIENCE_S = 90.0
@@ -91,8 +91,6 @@ class Rollout:
         if kill:
             node.kill()
             return
-        if any(self._runs(node, version) for version in ("0.2.0", "0.3.0")):
-            self._drain(node)
         assert node.terminate(_PATIENCE_S) == 0, node.last_output(20)
 
     def start(self, node, release):
@@ -101,18 +99,7 @@ class Rollout:
         node.wait_serving(_PATIENCE_S)
         version = version_of(release)
         wait_for(f"{node.name} runs {version}", lambda: self._runs(node, version), _PATIENCE_S)
-        self._client.drain_node(node.name, undo=True)
         self.wait_for_progress()
-
-    def _drain(self, node):
-        """As the upgrade guide says: releases 0.2 and 0.3 must lead no table when they stop."""
-
-        def leads_nothing():
-            nodes = self._client.cluster_status().nodes
-            return all(each.leads == 0 for each in nodes if each.name == node.name)
-
-        self._client.drain_node(node.name)
-        wait_for(f"{node.name} leads nothing", leads_nothing, _PATIENCE_S)
 
     def _can_stop(self, node):
         with suppress(Unavailable):
@@ -128,10 +115,6 @@ def version_of(release):
     return f"{level_text(release)}.0" if release else __version__
 
 
-def files_in(directory):
-    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
-
-
 def roll(nodes, client, programs, earlier):
     rollout = Rollout(client, programs)
     rollout.wait_for_progress()
@@ -143,17 +126,6 @@ def roll(nodes, client, programs, earlier):
     assert client.cluster_status().feature_level == level_of(level_text(earlier))
     assert client.raise_feature_level() == "0.6"
     rollout.wait_for_progress()
-    if earlier not in REFUSALS:
-        return
-
-    node = nodes[0]
-    rollout.stop(node)
-    before = files_in(node.data)
-    node.start(environment_of(RELEASES[earlier]))
-    assert node.wait(_PATIENCE_S) > 0
-    assert REFUSALS[earlier] in node.last_output()
-    assert files_in(node.data) == before
-    rollout.start(node, None)
 
 
 def drain(client, programs):

@@ -1,9 +1,10 @@
 """The values that groups and queues return."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.types import subclassable
 
 
 class TopicPartition(NamedTuple):
@@ -13,6 +14,7 @@ class TopicPartition(NamedTuple):
     partition: int
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupMember:
     """A member of a consumer group, or a queue consumer, in
@@ -30,6 +32,7 @@ class GroupMember:
     topics: tuple[str, ...]
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class StuckRecord:
     """A record that a handler has failed on, has postponed, or has had for long. It is in ``stuck``
@@ -48,6 +51,7 @@ class StuckRecord:
     is_redriven: bool
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupPartition:
     """How far a group is in one partition, in ``client.group(name).describe().partitions``.
@@ -81,11 +85,12 @@ class GroupPartition:
     member: int | None = None
     delivered: int = 0
     waiting: int = 0
-    is_blocked: bool = False
-    deleted: int = 0
-    stuck: tuple[StuckRecord, ...] = ()
+    is_blocked: bool = field(default=False, kw_only=True)
+    deleted: int = field(default=0, kw_only=True)
+    stuck: tuple[StuckRecord, ...] = field(default=(), kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
     """A consumer group or a queue, as ``client.group(name).describe`` returns it.

@@ -44,7 +44,7 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import NEWEST, parse_level
+from quorumlog.server.metadata.levels import NEWEST, OLDEST, parse_level
 from quorumlog.server.metadata.model import LOCAL_ADDRESS
 from quorumlog.server.node.config import NodeConfig
 from quorumlog.server.node.core import (
@@ -224,6 +224,8 @@ class LocalNode:
         )
         lookup = self.services.methods[_GET_METADATA]
         lookup.handler = partial(self._look_up, lookup.handler)
+        if not self._is_read_only:
+            await self._require_level(OLDEST)
         voters = Members((identity.node_id,))
         last_run = self._last_run = load_last_run(resources.disk, config.data_dir)
         last_clock = last_run.clock if last_run else None
@@ -356,7 +358,8 @@ class LocalNode:
     def _is_registered(self) -> bool:
         controller = self.core.controller
         is_known = self._is_read_only or controller.metadata.node(controller.node_id) is not None
-        return controller.caught_up and controller.replica.serving and is_known
+        is_serving = controller.caught_up and controller.replica.serving
+        return is_serving and is_known and not controller.is_migrating
 
     async def _require_level(self, level: Level) -> None:
         """Mark the directory, so that releases before the feature level ``level`` refuse it."""

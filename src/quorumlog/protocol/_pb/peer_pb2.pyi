@@ -21,20 +21,22 @@ BOOTSTRAP_STATE_ABORTED: BootstrapState
 BOOTSTRAP_STATE_REFUSED: BootstrapState
 
 class Hello(_message.Message):
-    __slots__ = ("format", "cluster_id", "node_id", "process_id", "address", "callee_id")
+    __slots__ = ("format", "cluster_id", "node_id", "process_id", "address", "callee_id", "release")
     FORMAT_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     PROCESS_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CALLEE_ID_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     format: int
     cluster_id: str
     node_id: str
     process_id: str
     address: str
     callee_id: str
-    def __init__(self, format: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., process_id: _Optional[str] = ..., address: _Optional[str] = ..., callee_id: _Optional[str] = ...) -> None: ...
+    release: str
+    def __init__(self, format: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., process_id: _Optional[str] = ..., address: _Optional[str] = ..., callee_id: _Optional[str] = ..., release: _Optional[str] = ...) -> None: ...
 
 class HelloReply(_message.Message):
     __slots__ = ("hello", "error", "message", "tcp_offer")

@@ -51,8 +51,15 @@ from quorumlog.server.broker.roles.cluster import StatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.bucket_access import BucketAccess
 from quorumlog.server.metadata.commands import BARRIER
-from quorumlog.server.metadata.level_raise import available_level, check_releases
-from quorumlog.server.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVELS, NEWEST, raise_command
+from quorumlog.server.metadata.level_raise import available_level
+from quorumlog.server.metadata.levels import (
+    LEVEL_0_2,
+    LEVEL_0_3,
+    LEVELS,
+    NEWEST,
+    OLDEST,
+    raise_command,
+)
 from quorumlog.server.metadata.model import (
     MAX_NAMED_VOTERS,
     ClusterSettings,
@@ -293,12 +300,10 @@ class ClusterAdmin:
     async def raise_feature_level(self) -> Level:
         """Raise the level as far as the releases of all nodes allow, and return it."""
         metadata = self._broker.metadata
-        if not metadata.has_level(NEWEST):
-            level = available_level(metadata)
-            if metadata.has_level(level):
-                # Here, because an old leader would only say that it does not know the level.
-                level = LEVELS[LEVELS.index(level) + 1]
-                check_releases(metadata, level)
+        if metadata.level < NEWEST:
+            # If the releases allow no raise, ask for the next level. The leader names the nodes.
+            following = next(level for level in LEVELS if level > metadata.level)
+            level = max(available_level(metadata), following, OLDEST)
             await apply_command(self._broker, raise_command(level))
         return metadata.level
 

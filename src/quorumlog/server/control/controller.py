@@ -33,11 +33,12 @@ from quorumlog.errors import (
     ProtocolError,
     QuorumlogError,
     Unavailable,
+    UnsafeChange,
 )
 from quorumlog.log.log import LogConfig
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.protocol.releases import Level
+from quorumlog.protocol.releases import Level, is_older_peer, older_peer_text
 from quorumlog.protocol.topic_config import DELETE, TopicConfig
 from quorumlog.replication.catch_up.outdated import OutdatedReplica
 from quorumlog.replication.core.members import Members
@@ -64,7 +65,7 @@ from quorumlog.server.control.rates import RateMeter
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.metadata.events import Applied, Change
-from quorumlog.server.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4
+from quorumlog.server.metadata.levels import LEVEL_0_4, OLDEST
 from quorumlog.server.metadata.machine import MetadataMachine, trim_draft
 from quorumlog.server.metadata.model import LOCAL_ADDRESS, ClusterSettings
 from quorumlog.server.metadata.past_groups import is_durable_here
@@ -643,14 +644,14 @@ class Controller:
         self,
         cluster_id: str,
         members: Members,
-        first_level: Level = LEVEL_0_1,
+        first_level: Level = OLDEST,
         first_settings: metadata_pb2.SetCluster | None = None,
         last_clock: ClockState | None = None,
     ) -> None:
         """Open group 0, whose first configuration is ``members``, and run the reconcilers.
 
         ``first_level`` is the feature level with which this node and others formed the cluster.
-        A new cluster with level 0.3 gets ``first_settings``. An upgraded one keeps its behaviour.
+        A new cluster gets ``first_settings``. An upgraded one keeps its settings.
         ``last_clock`` is the state of :attr:`lone_clock` in the previous process, if it is known.
         """
         self.cluster_id = self.metadata.cluster_id = cluster_id
@@ -677,7 +678,7 @@ class Controller:
             propose=self._proposer.propose_as_leader,
         )
         first = _FirstLevel(self, self._proposer, first_level, first_settings, then=registration)
-        self._start_tasks(registration=first)
+        self._start_tasks(registration=registration if self._host.is_read_only else first)
 
     def _read_caches(self) -> Reconciler:
         from quorumlog.server.control.read_caches import ReadCacheReconciler
@@ -849,7 +850,9 @@ class Controller:
             address = members[0].tags.get("rpc", "")
             is_one = len(members) == 1 and members[0].state is MemberState.ALIVE
             if is_one and node in known and node != self.node_id and is_address(address):
-                peers[node] = Peer(members[0].name, address)
+                name, release = members[0].name, members[0].tags.get("ver", "")
+                refusal = older_peer_text(name, release) if is_older_peer(release) else ""
+                peers[node] = Peer(name, address, refusal)
         return peers
 
     def _failure_detector(self) -> "FailureDetector":
@@ -904,6 +907,12 @@ class Controller:
                 and replica.applied_index >= core.leader_commit_index
             )
         return self._caught_up
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether this node leads an old cluster, and is about to raise its feature level."""
+        is_leader = self.replica.core.leader_id == self.node_id
+        return is_leader and self.metadata.level < OLDEST and not self._host.is_read_only
 
     async def wait_applied(
         self, condition: Callable[[], bool], timeout_s: float | None = None
@@ -1047,7 +1056,10 @@ class _FirstLevel:
     """A reconciler that gives a new cluster its feature level and its settings before ``then``
     registers the first node. So no node is ready without them.
 
-    The same holds for a directory of ``file:`` that becomes a cluster, and for its backup."""
+    The same holds for a directory of ``file:`` that becomes a cluster, and for its backup.
+
+    It also *migrates* an old cluster, by raising it to the oldest level at which this release runs
+    (docs/design/compatibility.md)."""
 
     def __init__(
         self,
@@ -1059,22 +1071,38 @@ class _FirstLevel:
     ) -> None:
         self._controller = controller
         self._proposer = proposer
-        self._level = level
+        self._level = max(level, OLDEST)
+        self._last_refusal = ""
         self._settings = settings
         self._then = then
 
     async def reconcile(self) -> None:
         metadata = self._controller.metadata
-        lacks_level = self._level > max(LEVEL_0_2, metadata.level)
-        if lacks_level and self._controller.replica.serving:
+        if metadata.level < self._level and self._controller.replica.serving:
             await self._proposer.set_first_level(self._level)
-        is_new = not (metadata.nodes() or metadata.restored) and metadata.has_level(LEVEL_0_3)
+        elif metadata.level < OLDEST and metadata.nodes() and self._follows_leader():
+            await self._request_migration()
+        is_new = not (metadata.nodes() or metadata.restored) and metadata.level >= OLDEST
         lacks_settings = self._settings is not None and metadata.settings == ClusterSettings()
         if is_new and lacks_settings and self._controller.replica.serving:
             await self._proposer.propose_as_leader(metadata_pb2.Command(set_cluster=self._settings))
         if self._has_left_directory() and self._controller.replica.serving:
             await self._keep_deleted_topics()
         await self._then.reconcile()
+
+    def _follows_leader(self) -> bool:
+        controller = self._controller
+        leader = controller.replica.core.leader_id
+        return leader not in (None, controller.node_id) and controller.caught_up
+
+    async def _request_migration(self) -> None:
+        """A leader of release 0.8 raises no level by itself."""
+        try:
+            await self._proposer.request_migration()
+        except UnsafeChange as error:
+            if str(error) != self._last_refusal:
+                _log.warning("migration_postponed", error=str(error))
+            self._last_refusal = str(error)
 
     def _has_left_directory(self) -> bool:
         """Whether the last node with this id had no network, and this one has."""
@@ -1087,7 +1115,7 @@ class _FirstLevel:
     async def _keep_deleted_topics(self) -> None:
         """This is the only setting in which a new directory differs from a new cluster."""
         metadata = self._controller.metadata
-        if self._settings is None or not metadata.has_level(LEVEL_0_3):
+        if self._settings is None:
             return
         if self._settings.keep_deleted_s and not metadata.settings.keep_deleted_s:
             change = metadata_pb2.SetCluster(keep_deleted_s=self._settings.keep_deleted_s)

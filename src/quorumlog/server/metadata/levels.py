@@ -29,6 +29,8 @@ LEVEL_0_6: Final = (0, 6)
 """Release 0.5 has no level of its own."""
 
 LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4, LEVEL_0_6)
+OLDEST: Final = LEVEL_0_6
+"""This release stores the formats of this level in every cluster, and raises one that is below."""
 NEWEST: Final = LEVELS[-1]
 
 SCAVENGE_IN_BUCKET: Final = "cleanup scavenge with object storage"

@@ -5,20 +5,26 @@ Every change of topics, nodes, settings or permissions is such a command. Any no
 :meth:`MetadataProposer.propose_here` does what the state machine cannot do, because it must give
 the same result on every node:
 
-1. It refuses a command that some node's release could not apply, before that is in the log.
+1. It lets every node mark its directory before the feature level is raised (:mod:`.level_raise`).
 2. It adds the racks of the nodes, which are known only from gossip.
 3. It leaves out the nodes that have no file descriptors for more partitions.
-
-The *feature level* is the release whose commands the cluster may use. Before the leader raises it,
-each node *marks* its data directory, so that older releases refuse to open that directory.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.runtime.tasks import gather
 from quorumlog._shared.net.peer_calls import PeerCalls
-from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
+from quorumlog.errors import (
+    InvalidArgument,
+    NotLeader,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+    UnsafeChange,
+)
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.protocol.releases import Level
 from quorumlog.replication.replica import Replica
@@ -26,13 +32,17 @@ from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import CHOOSING_NODES, may_take_descriptors, within_capacity
 from quorumlog.server.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.server.metadata.events import Change
-from quorumlog.server.metadata.levels import LEVEL_0_3, check_level, parse_level, raise_command
+from quorumlog.server.metadata.levels import OLDEST, parse_level, raise_command
 from quorumlog.server.metadata.placement import Racks
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import NodeId
 
 _TIMEOUT_S: Final = 10.0
 _RETRY_S: Final = 0.1
+_AWAITS_MIGRATION: Final = (
+    "its leader runs release 0.8, and raises the feature level only when all nodes are up: start "
+    "or remove the other nodes, or upgrade the leader"
+)
 
 
 class MetadataProposer:
@@ -89,8 +99,8 @@ class MetadataProposer:
         """Apply a command at the leader, which must be this node. A refusal is in the result.
 
         Raises:
-            InvalidArgument: this release does not know the command, no state could accept it, it
-                is above the feature level, or the nodes have no capacity for it.
+            InvalidArgument: this release does not know the command, no state could accept it, or
+                the nodes have no capacity for it.
             UnsafeChange: the command raises the level, and a node does not confirm that.
             NotLeader, and what :meth:`Replica.propose` raises.
         """
@@ -103,15 +113,15 @@ class MetadataProposer:
             from quorumlog.server.metadata.level_raise import mark_directories
 
             level = parse_level(command.raise_level.level)
-            await mark_directories(self._metadata, level, self._require_level)
-        else:
-            check_level(command, self._metadata.level)
+            # The migration waits for no node, because each one that may return can read its level.
+            if level > OLDEST:
+                await mark_directories(self._metadata, level, self._require_level)
         # A barrier only asks how far the log is committed, so nothing is appended.
         if command == BARRIER:
             async with asyncio.timeout(_TIMEOUT_S):
                 await self._replica().read_barrier()
             return metadata_pb2.Result(index=self._metadata.applied_index)
-        if command.WhichOneof("command") in CHOOSING_NODES and self._metadata.has_level(LEVEL_0_3):
+        if command.WhichOneof("command") in CHOOSING_NODES:
             for node, rack in sorted(self._racks().items()):
                 command.racks.add(node=node, rack=rack)
             encoded = command.SerializeToString(deterministic=True)
@@ -131,9 +141,28 @@ class MetadataProposer:
         elif not is_trial:
             await self._require_level_here(level)
 
+    async def request_migration(self) -> None:
+        """Ask the leader to raise the cluster to the oldest level at which this release runs.
+
+        Raises:
+            UnsafeChange: the leader runs release 0.8, and waits for a node. The other nodes are
+                then asked to mark their directories, because they store what this one writes.
+            What :meth:`propose` raises.
+        """
+
+        async def mark(node: NodeId) -> None:
+            with suppress(QuorumlogError):
+                await self._require_level(node, OLDEST, False)
+
+        try:
+            await self.propose(raise_command(OLDEST))
+        except UnsafeChange:
+            await gather(*(mark(node.id) for node in self._metadata.nodes()))
+            raise
+
     async def set_first_level(self, level: Level) -> None:
-        """Give a new cluster the level with which its nodes have marked their directories. This
-        node must be the leader. Raises what :meth:`Replica.propose` raises."""
+        """Raise a new or an old cluster to ``level``, without asking its nodes. This node must be
+        the leader. Raises what :meth:`Replica.propose` raises."""
         await self._commit(raise_command(level).SerializeToString(deterministic=True))
 
     async def _commit(self, encoded: bytes) -> metadata_pb2.Result:
@@ -163,7 +192,14 @@ class MetadataProposer:
         forwarding = self._calls.propose(leader, encoded)
         if is_repeatable:
             forwarding = _while_led_by(leader, replica, forwarding)
-        return metadata_pb2.Result.FromString(await forwarding)
+        awaits_migration = self._metadata.level < OLDEST
+        try:
+            return metadata_pb2.Result.FromString(await forwarding)
+        except InvalidArgument as error:
+            # A leader of release 0.8 has no reason of its own for a field above the level.
+            if awaits_migration and "needs feature level" in str(error):
+                raise Unavailable(_AWAITS_MIGRATION) from error
+            raise
 
 
 async def _while_led_by(leader: NodeId, replica: Replica, call: Awaitable[bytes]) -> bytes:

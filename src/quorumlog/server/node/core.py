@@ -41,7 +41,6 @@ from quorumlog.server.control.controller import Controller
 from quorumlog.server.control.key_indexes import KeyStores
 from quorumlog.server.control.leaders.leader_balance import BalanceConfig
 from quorumlog.server.metadata.capacity import PartitionCapacity
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.node.config import DEFAULT_OBJECT_CACHE_BYTES, NodeConfig
 from quorumlog.server.node.storage import mark_bucket_used
 from quorumlog.server.partition.bucket.storage import TieringConfig
@@ -211,7 +210,6 @@ class NodeCore:
             tiering=config.tiering,
         )
         stack.push_async_callback(self.controller.close)
-        self.host.journal.is_allowed = lambda: self.controller.metadata.has_level(LEVEL_0_4)
         self.broker = Broker(self.host, self.controller)
 
     def scrub(self, stack: AsyncExitStack, bytes_s: int) -> None:

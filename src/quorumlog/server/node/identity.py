@@ -3,12 +3,12 @@ node.
 
 ``node.json`` is replaced atomically and durably. The node writes it when it is created, when it
 accepts or drops a bootstrap proposal, when it enters a cluster, and before the feature level is
-raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory. Later
-releases refuse a ``level`` that they do not know.
+raised. It has format 2, which releases 0.1 and 0.2 refuse. Their own format 1 has no ``level``.
+Later releases refuse a ``level`` that they do not know.
 While `quorumlog cluster recover` replaces the logs, it has format 3, on which no node starts.
 
 A *bootstrap proposal* is the offer of one new node, the *coordinator*, to form a cluster with
-certain others. The *feature level* is the release whose commands and formats a cluster may use.
+certain others.
 """
 
 import json
@@ -22,7 +22,7 @@ from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.server.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
+from quorumlog.server.metadata.levels import LEVEL_0_1, NEWEST
 from quorumlog.types import NodeId
 
 # The numbers of the formats.
@@ -167,9 +167,7 @@ class IdentityFile:
 
     def save(self, identity: Identity) -> None:
         """Store ``identity`` durably."""
-        proposed = identity.accepted.level if identity.accepted else LEVEL_0_1
-        number = _WITH_LEVEL if max(identity.level, proposed) >= LEVEL_0_3 else _FORMAT
-        tree = {"format": number, **asdict(identity)}
+        tree = {"format": _WITH_LEVEL, **asdict(identity)}
         if tree.pop("in_recovery"):
             tree["format"] = _IN_RECOVERY
         raw = json.dumps(tree, indent=2).encode()

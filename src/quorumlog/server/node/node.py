@@ -42,7 +42,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 import quorumlog
-from quorumlog._base.ports import Disk, Executor, Member
+from quorumlog._base.ports import Disk, Executor, Member, MemberState
 from quorumlog._base.runtime.budgets import Budgets
 from quorumlog._base.runtime.intake import Intake
 from quorumlog._base.runtime.logger import get_logger, set_level
@@ -67,13 +67,14 @@ from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import (
     ConfigError,
     NodeRemoved,
+    NodeTooOld,
     QuorumlogError,
     StorageError,
     TimedOut,
 )
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.protocol.releases import level_text
+from quorumlog.protocol.releases import is_older_peer, level_text, older_peer_text
 from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
@@ -85,7 +86,7 @@ from quorumlog.server.control.key_indexes import FileKeyStores, KeyStores
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.metadata.events import Applied, Change
-from quorumlog.server.metadata.levels import LEVEL_0_2, NEWEST, parse_level
+from quorumlog.server.metadata.levels import NEWEST, OLDEST, parse_level
 from quorumlog.server.metadata.model import FIRST_KEEP_DELETED_S, LOCAL_ADDRESS
 from quorumlog.server.node import all_parts  # noqa: F401 - loads what is otherwise imported late
 from quorumlog.server.node.config import NodeConfig
@@ -356,6 +357,7 @@ class Node(KeepsFormerNames):
             metadata=tokens.metadata,
             identify=self._calls.identify,
             queue_bytes=self._budgets.peer_bytes,
+            release_of_peer=self._release_of,
         )
         stack.push_async_callback(self._peers.close)
 
@@ -692,6 +694,8 @@ class Node(KeepsFormerNames):
                     "the cluster's metadata has no leader: check that a majority of the voters "
                     "is up"
                 )
+            if self._lifecycle.is_running:
+                missing = self._older_peer() or missing
             raise TimedOut(f"not ready within {timeout_s} s: {missing}")
         if self.failure is not None:
             raise self.failure
@@ -751,7 +755,8 @@ class Node(KeepsFormerNames):
         """Make the node ready for clients. An error makes it fail.
 
         1. Form or join a cluster, unless the data directory belongs to one already.
-        2. Announce this process to the other nodes, which may refuse its identity.
+        2. Announce this process to the other nodes, which may refuse its identity. Then mark the
+           directory of an old cluster.
         3. Accept the messages of Raft groups, publish the cluster in gossip, and open the metadata.
         4. Wait until the metadata has caught up, and lists this node.
         """
@@ -770,6 +775,7 @@ class Node(KeepsFormerNames):
                     is_claimed=bool(self._other_clusters.conflicts()),
                 ),
             )
+            await self._mark_old_directory()
             self._peers.is_removed = self._controller.metadata.is_removed
             self._peers.is_absent = self._controller.gossip.is_absent
             self._peers.on_removed = self._was_removed
@@ -794,6 +800,34 @@ class Node(KeepsFormerNames):
         self._ready.set()
         await self._server.set_health(self._health())
         _log.info("node_ready", node=self.node_id, cluster=identity.cluster_id)
+
+    async def _mark_old_directory(self) -> None:
+        """Make the releases that cannot read what this one writes refuse the directory.
+
+        Raises:
+            NodeTooOld: such a release may run in the cluster. The logs are still unchanged.
+            StorageError.
+        """
+        if self._bootstrap.identity.level < OLDEST:
+            if problem := self._older_peer():
+                raise NodeTooOld(problem)
+            await self._bootstrap.require_level(OLDEST)
+
+    def _older_peer(self) -> str:
+        """Describe a running node that is too old for this one. Empty: gossip shows none."""
+        cluster_id = self._bootstrap.identity.cluster_id
+        for member in self._members.members():
+            release = member.tags.get("ver", "")
+            is_peer = not cluster_id or member.tags.get("cluster") == cluster_id
+            is_other = member.tags.get("id") != self.node_id
+            if (
+                is_peer
+                and is_other
+                and member.state is MemberState.ALIVE
+                and is_older_peer(release)
+            ):
+                return older_peer_text(member.name, release)
+        return ""
 
     async def _watch_other_clusters(self) -> None:
         """Close this node if it has formed a second cluster at the address of another's member."""
@@ -832,15 +866,11 @@ class Node(KeepsFormerNames):
             self._fail(error)
 
     async def _follow_level(self) -> None:
-        """Mark the directory of a node that has joined while the feature level was raised.
-
-        The *feature level* is the oldest release that may run in the cluster. The mark makes older
-        releases refuse the directory.
-        """
+        """Mark the directory of a node that has joined while the feature level was raised."""
         controller, bootstrap = self._controller, self._bootstrap
         while True:
             await controller.wait_applied(
-                lambda: controller.metadata.level > max(bootstrap.identity.level, LEVEL_0_2)
+                lambda: controller.metadata.level > max(bootstrap.identity.level, OLDEST)
             )
             try:
                 await bootstrap.require_level(controller.metadata.level)
@@ -876,7 +906,8 @@ class Node(KeepsFormerNames):
         controller = self._controller
         known = controller.metadata.node(self.node_id)
         # A directory of `file:` first gets the settings of a cluster, and then its new address.
-        return controller.caught_up and known is not None and known.address != LOCAL_ADDRESS
+        has_address = known is not None and known.address != LOCAL_ADDRESS
+        return controller.caught_up and has_address and not controller.is_migrating
 
     def _hello(self, cluster_id: str) -> peer_pb2.Hello:
         return peer_pb2.Hello(
@@ -885,6 +916,7 @@ class Node(KeepsFormerNames):
             node_id=self.node_id,
             process_id=self._process_id,
             address=self.address,
+            release=quorumlog.__version__,
         )
 
     def _publish_tags(self) -> None:
@@ -926,6 +958,15 @@ class Node(KeepsFormerNames):
             seats = self._bootstrap.identity.voters
             address = next((seat.address for seat in seats if seat.node_id == node), None)
         return address
+
+    def _release_of(self, node: NodeId) -> str:
+        """Return the release of another node, or empty if it is not known. Gossip comes first,
+        because the metadata has only the release with which the node last took part."""
+        for member in self._controller.gossip.claims().get(node, ()):
+            if member.state in RUNNING:
+                return member.tags.get("ver", "")
+        registered = self._controller.metadata.node(node)
+        return registered.version if registered else ""
 
     def _member_changed(self, member: Member) -> None:
         self._host.wake()

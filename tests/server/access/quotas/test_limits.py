@@ -9,7 +9,6 @@ from cli.runner import invoke
 from quorumlog import InvalidArgument, NotFound, ProtocolError, QuotaExceeded, QuotaInfo
 from quorumlog.server.access.quotas.connections import peer_at
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
-from quorumlog.server.metadata.levels import LEVEL_0_2, check_level
 from quorumlog.server.metadata.quotas import MAX_QUOTAS
 from quorumlog.server.metadata.state import MetadataState
 from support.coordinators import on_nodes
@@ -136,7 +135,7 @@ def set_groups(subject):
     return pb.Command(set_quota={"subject": subject, "limits": [{"name": "groups", "value": 1}]})
 
 
-def test_quotas_and_owners_are_in_snapshots_and_need_level_0_3():
+def test_quotas_and_owners_are_in_snapshots():
     state, restored = MetadataState(), MetadataState()
     topic = {"name": "t", "partitions": 1, "replicas": 1, "candidates": ["a"], "owner": "shop"}
     state.apply(
@@ -144,8 +143,6 @@ def test_quotas_and_owners_are_in_snapshots_and_need_level_0_3():
     )
     for index, command in enumerate((set_groups("principal:*"), pb.Command(create_topic=topic)), 2):
         assert not state.apply(command.SerializeToString(), index).error
-        with pytest.raises(InvalidArgument, match="needs feature level"):
-            check_level(command, LEVEL_0_2)
     restored.restore(state.snapshot())
     assert restored.quotas.by_subject == {"principal:*": {"groups": 1}}
     assert restored.topic("t").owner == "shop"

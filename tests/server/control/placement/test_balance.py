@@ -6,7 +6,6 @@ from collections import Counter
 import pytest
 
 from quorumlog._base.ports import MemberState
-from quorumlog.errors import InvalidArgument
 from quorumlog.server.admin.cluster import ClusterAdmin
 from quorumlog.server.control.leaders.leader_balance import BalanceConfig
 from quorumlog.server.control.placement.balance import MAX_COPYING
@@ -93,14 +92,6 @@ async def test_new_partitions_have_no_majority_in_one_rack():
     async with brokers:
         await brokers.create("t", 10, 3)
         assert all({*"de"} < {*each.replicas} for each in brokers.metadata.topic("t").partitions)
-
-
-@simulated
-async def test_an_upgraded_cluster_cannot_turn_it_on_before_its_level_is_raised():
-    async with Brokers(level=(0, 2)) as brokers:
-        await ClusterAdmin(brokers.broker).alter(balance=False)
-        with pytest.raises(InvalidArgument, match=r"needs feature level 0\.3"):
-            await ClusterAdmin(brokers.broker).alter(balance=True)
 
 
 @pytest.mark.long

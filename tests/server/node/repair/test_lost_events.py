@@ -1,10 +1,7 @@
 """The programs of an event store whose newest events a repair has given up, as a recovery does."""
 
 import asyncio
-import os
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -23,7 +20,6 @@ from quorumlog.server.gateway.events import EventCalls
 from support.http_calls import Api
 from support.kafka_readers import read_to_end
 from support.plain_calls import PlainCalls, reason_of
-from upgrade.release import RELEASE_0_4, RELEASE_0_5, environment_of
 
 pytestmark = pytest.mark.long
 
@@ -267,25 +263,3 @@ async def test_a_lost_offset_continues_with_the_new_records_at_every_port(tmp_pa
             )
             responses = read(plain_pb2.ReadRequest(topic="shop", offset=1).SerializeToString())
             assert [each.offset async for page in responses for each in page.records] == [lost.stop]
-
-
-TRIM = """
-import sys, quorumlog
-with quorumlog.connect(sys.argv[1], exclusive=True) as client:
-    assert not client.checkpoints("shop")
-    client.delete_before("shop", 0, client.offset("shop", 0, "latest"), force=True)
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("release", [RELEASE_0_4, RELEASE_0_5])
-def test_an_earlier_release_keeps_the_record_of_the_loss(tmp_path, release):
-    (tmp_path / "data").mkdir()
-    (tmp_path / "data/quorumlog.toml").write_text('initial_feature_level = "0.4"')
-    with connect(tmp_path) as client:
-        client.event_store("shop").append("a", NewEvent(100, "paid"))
-    lose_all(tmp_path)
-    command = [sys.executable, "-c", TRIM, f"file:{tmp_path}/data"]
-    subprocess.run(command, env=os.environ | environment_of(release), check=True)
-    with connect(tmp_path) as client:
-        assert client.lost_offsets("shop", 0) == [range(2_000_000_000)]

@@ -73,6 +73,8 @@ class Peer:
 
     name: str
     address: str
+    refusal: str = ""
+    """Why this node does not work with it, wherever it answers."""
 
 
 @dataclass(slots=True)
@@ -232,7 +234,7 @@ class Reachability:
                 probe.next_at = min(probe.next_at, now)  # the rest has ended
         due = [node for node, probe in self._probes.items() if probe.next_at <= now]
         due = sorted(due, key=lambda node: (self._probes[node].next_at, node))[:MAX_PROBES]
-        await gather(*(self._probe(node, self._probes[node]) for node in due))
+        await gather(*(self._probe(node, self._probes[node], peers[node].refusal) for node in due))
         self._evaluate(peers)
 
     def _report_full(self, now: float) -> None:
@@ -248,7 +250,7 @@ class Reachability:
                 hint=REMEDY,
             )
 
-    async def _probe(self, node: NodeId, probe: _Probe) -> None:
+    async def _probe(self, node: NodeId, probe: _Probe, refusal: str) -> None:
         began = self._clock.monotonic_s()
         # Checked before the probe: a node that has just started may not listen yet.
         is_running = probe.failing_since is not None and (
@@ -260,7 +262,7 @@ class Reachability:
         except QuorumlogError as error:
             reason = str(error) or error.reason
         else:
-            reason = self._objection(node, found)
+            reason = self._objection(node, found) or refusal
             if not reason and found.unreachable is not None:
                 self._reports[node] = _Report(began, found.unreachable)
         now = self._clock.monotonic_s()
@@ -377,6 +379,8 @@ class Reachability:
                 hands_over=is_by_most,
                 hint=f"check {self._setting}, and that the other nodes can connect to this address",
             )
+        elif peer is not None and peer.refusal:
+            _log.warning("peer_refused", peer=node, error=peer.refusal)
         else:
             _log.warning(
                 "node_unreachable",

@@ -37,9 +37,15 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import gather
 from quorumlog.errors import InvariantViolation, QuorumlogError, StorageError, Unavailable
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.protocol.releases import Level, level_text, release_of
+from quorumlog.protocol.releases import (
+    Level,
+    is_older_peer,
+    level_text,
+    older_peer_text,
+    release_of,
+)
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.server.metadata.levels import LEVEL_0_1, LEVEL_0_3
+from quorumlog.server.metadata.levels import OLDEST
 from quorumlog.server.node.identity import Identity, Proposal, Seat, random_id
 from quorumlog.types import NodeId
 
@@ -118,7 +124,7 @@ class Bootstrap:
         calls: Calls,
         seeds: Seeds | None = None,
         new_id: Callable[[], str] = random_id,
-        level: Level = LEVEL_0_1,
+        level: Level = OLDEST,
         wall_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """
@@ -230,11 +236,18 @@ class Bootstrap:
             and member.tags["id"] != self.identity.node_id
         ]
 
+    def _refuses(self, member: Member) -> bool:
+        """Whether ``member`` is too old to be in a cluster with this node. That is logged."""
+        release = member.tags.get("ver", "")
+        if is_older_peer(release):
+            self._problem = older_peer_text(member.name, release)
+        return is_older_peer(release)
+
     async def _join(self, cluster_id: str) -> None:
         """Send a join request to one node of the cluster after the other until one succeeds."""
         failure: QuorumlogError | None = None
         for member in self._in_clusters():
-            if member.tags["cluster"] != cluster_id:
+            if member.tags["cluster"] != cluster_id or self._refuses(member):
                 continue
             request = peer_pb2.JoinRequest(cluster_id=cluster_id, node=_member(self._seat))
             try:
@@ -247,7 +260,7 @@ class Bootstrap:
                 continue
             async with self._lock:
                 if self.identity.accepted is None:
-                    level = _explicit(release_of(reply.level))
+                    level = release_of(reply.level)
                     await self._enter(reply.cluster_id, _seats(reply.members), level)
             return
         if failure is not None:
@@ -258,6 +271,7 @@ class Bootstrap:
         them. If it is a later one, wait for the proposal, and ask for it after some rounds."""
         # Other nodes that expect 1 have a cluster to join.
         alive = self._alive() if self._expect > 1 else []
+        alive = [member for member in alive if not self._refuses(member)]
         seen = Counter(member.tags["id"] for member in alive)
         candidates = [
             Seat(NodeId(member.tags["id"]), member.name, member.tags["rpc"])
@@ -288,7 +302,7 @@ class Bootstrap:
         """Return the highest feature level that all nodes of ``seats`` allow."""
         ids = {seat.node_id for seat in seats}
         tags = (member.tags.get(LEVEL_TAG, "") for member in members if member.tags["id"] in ids)
-        return _explicit(min([self._level, *map(release_of, tags)]))
+        return min([self._level, *map(_level_of, tags)])
 
     async def _ask_for_proposal(self, coordinator: Seat) -> None:
         """Get the proposal from the coordinator and accept it. :meth:`_learn_outcome` reports the
@@ -307,7 +321,7 @@ class Bootstrap:
         sees_cluster = bool(self._in_clusters())
         if not sees_cluster and all(state == Accepted for state in states):
             async with self._lock:
-                await self._enter(proposal.cluster_id, proposal.seats)
+                await self._enter(proposal.cluster_id, proposal.seats, proposal.level)
             _log.info("cluster_formed", cluster=proposal.cluster_id, nodes=len(proposal.seats))
             await self._send_to_members(proposal, "BootstrapDecide")
             return
@@ -377,25 +391,23 @@ class Bootstrap:
             if self.identity.accepted != proposal:
                 return
             if Decided in states:
-                await self._enter(proposal.cluster_id, proposal.seats)
+                await self._enter(proposal.cluster_id, proposal.seats, proposal.level)
             elif Aborted in states:
                 await self._store_identity(replace(self.identity, accepted=None))
 
-    async def _enter(
-        self, cluster_id: str, voters: tuple[Seat, ...], level: Level = LEVEL_0_1
-    ) -> None:
+    async def _enter(self, cluster_id: str, voters: tuple[Seat, ...], level: Level) -> None:
         """Store that this node belongs to the cluster, unless it is in one already. The caller
         holds the lock.
 
-        ``level`` is the feature level of a cluster that this node joins. A node that forms a
-        cluster takes the level from its accepted proposal.
+        ``level`` is the feature level of the cluster.
         """
         if not self.identity.cluster_id:
-            first = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
-            entered = replace(self.identity, cluster_id=cluster_id, voters=voters, accepted=None)
+            entered = replace(
+                self.identity, cluster_id=cluster_id, voters=voters, accepted=None, level=level
+            )
             if self.identity.accepted is not None:
-                entered = replace(entered, formed_ms=self._wall_ms())
-            await self._store_identity(replace(entered, level=max(level, first), first_level=first))
+                entered = replace(entered, formed_ms=self._wall_ms(), first_level=level)
+            await self._store_identity(entered)
 
     async def require_level(self, level: Level) -> None:
         """Make the releases before ``level`` refuse the directory. It is durable on return.
@@ -475,7 +487,7 @@ class Bootstrap:
 
     async def prepare(self, message: peer_pb2.BootstrapProposal) -> peer_pb2.BootstrapReply:
         """Accept and store the proposal of a coordinator. Refuse it if this node has accepted
-        another one or sees a cluster.
+        another one or sees a cluster, or if one of the proposed nodes is too old.
 
         Raises:
             Unavailable: this node has not tried all of its seeds yet.
@@ -487,10 +499,14 @@ class Bootstrap:
             if self.identity.accepted is None:
                 if not self._seeds.tried:
                     raise Unavailable("this node has not tried all its seeds yet")
-                if self._in_clusters():
+                if self._in_clusters() or self._has_older_seat(proposal):
                     return self._reply(Refused)
                 await self._store_identity(replace(self.identity, accepted=proposal))
             return self._reply(Accepted if self.identity.accepted == proposal else Refused)
+
+    def _has_older_seat(self, proposal: Proposal) -> bool:
+        ids = {seat.node_id for seat in proposal.seats}
+        return any(self._refuses(member) for member in self._running() if member.tags["id"] in ids)
 
     def _own_seat_missing(self, proposal: Proposal) -> bool:
         return all(seat.node_id != self.identity.node_id for seat in proposal.seats)
@@ -500,7 +516,7 @@ class Bootstrap:
         proposal = _decode(message)
         async with self._lock:
             if self.identity.accepted == proposal:
-                await self._enter(proposal.cluster_id, proposal.seats)
+                await self._enter(proposal.cluster_id, proposal.seats, proposal.level)
             entered = self.identity.cluster_id == proposal.cluster_id
             return self._reply(Decided if entered else Refused)
 
@@ -551,15 +567,15 @@ def _encode(proposal: Proposal) -> peer_pb2.BootstrapProposal:
         cluster_id=proposal.cluster_id,
         coordinator=proposal.coordinator,
         members=[_member(seat) for seat in proposal.seats],
-        level=level_text(proposal.level) if proposal.level >= LEVEL_0_3 else "",
+        level=level_text(proposal.level),
     )
 
 
 def _decode(message: peer_pb2.BootstrapProposal) -> Proposal:
-    level = _explicit(release_of(message.level))
+    level = _level_of(message.level)
     return Proposal(message.cluster_id, NodeId(message.coordinator), _seats(message.members), level)
 
 
-def _explicit(level: Level) -> Level:
-    """Level 0.2 is not stored in a proposal, because a node of release 0.2 would drop it."""
-    return level if level >= LEVEL_0_3 else LEVEL_0_1
+def _level_of(text: str) -> Level:
+    """A node of release 0.8 can name a level below the oldest, which would be raised at once."""
+    return max(release_of(text), OLDEST)

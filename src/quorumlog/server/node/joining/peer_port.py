@@ -4,9 +4,6 @@
 :class:`NodePeerPort` with its name. Most members only pass the request on to one part. This module
 itself decides whether a new node may join the cluster.
 
-The *feature level* is the oldest release that may run in the cluster. Before it is raised, each
-node *marks* its data directory with the level, so that older releases refuse the directory.
-
 ``Bootstrap`` forms or joins the cluster, and has this node's stored *identity*. A *seat* is the id,
 name and address of a node. *Tags* are the names and values that gossip spreads about a node, and
 *long tags* are those that do not fit into gossip.
@@ -18,9 +15,15 @@ from dataclasses import replace
 from quorumlog._shared.net.peer_calls import Introduction, PeerCalls
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
+from quorumlog.errors import NodeTooOld, Unavailable, UnsafeChange, WrongCluster
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
-from quorumlog.protocol.releases import Level, level_text, release_of
+from quorumlog.protocol.releases import (
+    Level,
+    is_older_peer,
+    level_text,
+    older_peer_text,
+    release_of,
+)
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.control.controller import Controller
 from quorumlog.server.control.members.claim_check import objection_to
@@ -79,6 +82,7 @@ class NodePeerPort:
             Unavailable: this node is not in a cluster yet, or it cannot reach the new node at its
                 advertised address.
             WrongCluster: the request is for another cluster.
+            NodeTooOld: this release does not work with that of the node.
             UnsafeChange: the release of the node is below the feature level.
         """
         identity = self._bootstrap.identity
@@ -117,6 +121,8 @@ class NodePeerPort:
     def _check_release(self, node: NodeInfo) -> None:
         if not (node.version and self._controller.caught_up):
             raise Unavailable(f"the release of {node.name}, or the feature level, is not known yet")
+        if is_older_peer(node.version):
+            raise NodeTooOld(older_peer_text(node.name, node.version))
         if release_of(node.version) < self._level():
             level = level_text(self._level())
             raise UnsafeChange(

@@ -1,4 +1,4 @@
-"""Groups of Kafka's new protocol, with nodes and native clients of release 0.7."""
+"""Groups of Kafka's new protocol, with nodes and native clients of release 0.8."""
 
 import asyncio
 import json
@@ -17,23 +17,20 @@ from support.group_members import send
 from support.kafka_groups import (
     NewMember,
     alter_settings,
-    become_member,
     commit,
     committed,
     describe_new,
-    join,
-    leave,
     settings_of,
 )
 from support.kafka_wire import connected
 from support.waiting import until
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 _OLD_MEMBER = """
 import sys, quorumlog
-assert quorumlog.__version__.startswith("0.7")
+assert quorumlog.__version__.startswith("0.8")
 with quorumlog.connect(sys.argv[1]) as client, client.group_consumer("orders", "g") as consumer:
     records = []
     while not records:
@@ -45,15 +42,13 @@ with quorumlog.connect(sys.argv[1]) as client, client.group_consumer("orders", "
 
 def config_of(directory):
     addresses = {name: free_address() for name in ("listen", "gossip", "kafka")}
-    return NodeConfig(
-        name="a", data_dir=directory / "data", initial_feature_level="0.6", **addresses
-    )
+    return NodeConfig(name="a", data_dir=directory / "data", **addresses)
 
 
 @asynccontextmanager
 async def old_node(name, directory, listen, gossip, **variables):
     node = NodeProcess(name, directory, listen=listen, gossip=gossip, environment=variables)
-    node.start(environment_of(RELEASE_0_7))
+    node.start(environment_of(RELEASE_0_8))
     try:
         await asyncio.to_thread(node.wait_serving, 90)
         yield
@@ -85,18 +80,6 @@ async def read_first_records(wire):
     return member
 
 
-async def test_no_member_joins_while_a_node_runs_release_0_7(tmp_path):
-    config = config_of(tmp_path)
-    other = "b", tmp_path / "b", free_address(), free_address()
-    async with Node(config) as node, old_node(*other, QUORUMLOG_JOIN=config.gossip):
-        await until(lambda: len(node.broker.metadata.nodes()) == 2, 60)
-        async with connected(config.kafka) as wire:
-            member = NewMember(wire, "a")
-            assert await member.beat() == Code.UNSUPPORTED_VERSION
-            assert "needs release 0.8 on all nodes" in member.error_message
-        assert not list(node.broker.metadata.topics())
-
-
 async def test_a_group_with_members_survives_a_downgrade_and_the_next_upgrade(tmp_path):
     config = config_of(tmp_path)
     async with Node(config), AsyncClient(config.listen) as client, connected(config.kafka) as wire:
@@ -110,28 +93,21 @@ async def test_a_group_with_members_survives_a_downgrade_and_the_next_upgrade(tm
         connected(config.kafka) as wire,
     ):
         assert (await client.group("g").describe()).lag == 2
-        classic = await become_member(wire)
         assert [each[0] for each in (await committed(wire)).values()] == [1, 1]
-        assert await commit(wire, 0, 2, classic) == Code.NONE
-        assert await leave(wire, classic) == Code.NONE
-        async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
-            assert [(it.partition, it.offset) for it in await native.getmany(60)] == [(1, 1)]
-            await native.commit()
-            assert (await join(wire)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+        member.wire = wire
+        await until_owns(member, 2)
+        assert await commit(wire, 0, 2, (member.epoch, "a"), version=9) == Code.NONE
 
     async with Node(config), AsyncClient(config.listen) as client, connected(config.kafka) as wire:
-        assert (await client.group("g").describe()).lag == 0
+        assert (await client.group("g").describe()).lag == 1
         member.wire = wire
-        assert await member.beat() == Code.UNKNOWN_MEMBER_ID
-        successor = NewMember(wire, "b")
-        await until_owns(successor, 2)
-        assert successor.epoch > member.epoch
+        await until_owns(member, 2)
         assert (await settings_of(wire))[SESSION][0] == "50000"
 
 
-async def test_a_native_client_of_release_0_7_shares_and_describes_the_group(tmp_path):
+async def test_a_native_client_of_release_0_8_shares_and_describes_the_group(tmp_path):
     config = config_of(tmp_path)
-    environment = os.environ | environment_of(RELEASE_0_7) | {"QUORUMLOG_SERVER": config.listen}
+    environment = os.environ | environment_of(RELEASE_0_8) | {"QUORUMLOG_SERVER": config.listen}
     async with Node(config), AsyncClient(config.listen) as client, connected(config.kafka) as wire:
         await create_orders(client)
         member = await read_first_records(wire)
