@@ -7,7 +7,9 @@ header that names it, so no call is relayed twice.
 """
 
 import asyncio
-from contextlib import ExitStack, suppress
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 import grpc
@@ -20,7 +22,6 @@ from quorumlog._shared.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.methods import Method
-from quorumlog.api.serving.relay_budget import RelayBudget
 from quorumlog.errors import Overloaded
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.wire_errors import clip
@@ -37,6 +38,9 @@ from quorumlog.types import NodeId
 
 _FIRST_RELEASE: Final = (0, 6)
 """An older target would not apply the quotas of the client's reads and connections."""
+
+MAX_CALLS: Final = 4096
+CLIENT_CALLS: Final = 1024
 
 
 class RelayFailed(Exception):
@@ -207,3 +211,37 @@ def _failure_of(error: grpc.aio.AioRpcError, target: str) -> RelayFailed:
 
 def _not_relayed(target: str, cause: str) -> RelayFailed:
     return RelayFailed(clip(f"{NOT_RELAYED} {target}: {cause}"))
+
+
+class RelayBudget:
+    """The budget of one node. A client is a connection. ``call`` raises Overloaded."""
+
+    def __init__(self) -> None:
+        self._calls = _Usage()
+
+    @contextmanager
+    def call(self, client: str) -> Iterator[None]:
+        if self._calls.total >= MAX_CALLS or self._calls.by_client[client] >= CLIENT_CALLS:
+            raise Overloaded(
+                f"a node relays at most {MAX_CALLS} calls, and {CLIENT_CALLS} of one connection"
+            )
+        with self._calls.using(client, 1):
+            yield
+
+
+class _Usage:
+    def __init__(self) -> None:
+        self.total = 0
+        self.by_client: Counter[str] = Counter()
+
+    @contextmanager
+    def using(self, client: str, amount: int) -> Iterator[None]:
+        self.total += amount
+        self.by_client[client] += amount
+        try:
+            yield
+        finally:
+            self.total -= amount
+            self.by_client[client] -= amount
+            if not self.by_client[client]:
+                del self.by_client[client]

@@ -5,11 +5,11 @@ own queries (``_serf_…``), and acknowledges others if they ask for that. Answe
 messages are sent to running members only, so that a query cannot direct packets to other addresses.
 """
 
+import re
 import zlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from quorumlog.discovery.core.filters import matches_all
 from quorumlog.discovery.core.intents import Intents
 from quorumlog.discovery.core.lamport import LamportClock, RecentMessages
 from quorumlog.discovery.core.members import MemberTable
@@ -19,6 +19,7 @@ from quorumlog.discovery.core.rng import Rng, choose
 from quorumlog.discovery.core.updates import UpdateHandler
 from quorumlog.discovery.wire.messages import Address, Status, User
 from quorumlog.discovery.wire.serf_codec import (
+    decode_filter,
     decode_key_request,
     encode_key_answer,
     encode_member,
@@ -56,6 +57,10 @@ _KEY_QUERIES: Final[Mapping[str, KeyChange]] = {
 }
 _SERF_STATUS: Final = {Status.ALIVE: 1, Status.SUSPECT: 1, Status.LEFT: 3, Status.DEAD: 4}
 _MAX_RELAY_FACTOR: Final = 5
+
+_BY_NAME: Final = 0
+_BY_TAG: Final = 1
+_LITERAL = re.compile(rb"(?:\\[^\w\s]|[^\\^$.|?*+()\[\]{}])*")
 
 
 def check_amplification(messages: Collection[object]) -> None:
@@ -245,3 +250,40 @@ class SerfLayer:
 
     def _broadcast_intent(self, intent: Intent) -> None:
         self._outbox.broadcast_serf(f"intent {intent.name}", encode_serf(intent))
+
+
+def matches_all(filters: Iterable[bytes], name: str, tags: Mapping[str, str]) -> bool:
+    """Whether all filters match the member. One that cannot be decoded matches none."""
+    try:
+        return all(_matches_one(*decode_filter(each), name.encode(), tags) for each in filters)
+    except ProtocolError:
+        return False
+
+
+def _matches_one(kind: int, content: object, name: bytes, tags: Mapping[str, str]) -> bool:
+    if kind == _BY_NAME:
+        return isinstance(content, list) and name in content
+    if kind != _BY_TAG or not isinstance(content, dict):
+        return False
+    tag, expression = content.get(b"Tag"), content.get(b"Expr")
+    if not isinstance(tag, bytes) or not isinstance(expression, bytes):
+        return False
+    return _matches(expression, tags.get(tag.decode(errors="replace"), "").encode())
+
+
+def _matches(expression: bytes, value: bytes) -> bool:
+    """Match plain text, with or without ``^`` and ``$``.
+
+    Other regular expressions match nothing. They come from the network, and some would keep
+    Python's engine busy for so long that this member counts as failed.
+    """
+    begins, ends = expression.startswith(b"^"), expression.endswith(b"$")
+    literal = expression[begins : len(expression) - ends]
+    if not _LITERAL.fullmatch(literal):
+        return False
+    text = re.sub(rb"\\(.)", rb"\1", literal)
+    if begins and ends:
+        return value == text
+    if begins:
+        return value.startswith(text)
+    return value.endswith(text) if ends else text in value

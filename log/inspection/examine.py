@@ -1,21 +1,28 @@
-"""Examines all parts of one segment, whatever its state. Changes nothing."""
+"""Examines one segment, whatever its state: header, mark, batches and index. Changes nothing."""
 
 from contextlib import suppress
+from typing import Final
 
 from quorumlog._base.ports import Disk
-from quorumlog.errors import ProtocolError
+from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, decode_fields
 from quorumlog.log.inspection.batch_check import BatchCheck
 from quorumlog.log.inspection.damage import Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examined import Examined, Progress, Task, point_at
-from quorumlog.log.inspection.index_check import load_index, note_wrong_index
 from quorumlog.log.inspection.inventory import SegmentFile, header_in
-from quorumlog.log.inspection.segment_pages import check_header, check_marks
 from quorumlog.log.inspection.survey import Hole, SafeReader, follow, survey
-from quorumlog.log.segments.mark import MARKS_START
+from quorumlog.log.segments.index_files import seal_of
+from quorumlog.log.segments.mark import MARKS_START, MarkPages
+from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.scan import end_of_data
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.segments.sparse_index import SparseIndex, decode_index, read_index
 from quorumlog.types import Index, Offset, Term
+
+_PAGE_BYTES: Final = 4096
+_OPEN_ATTEMPTS: Final = 3
+"""The mark of a log that is being written counts as damaged after this many reads."""
 
 
 def examine(disk: Disk, task: Task, progress: Progress) -> Examined:
@@ -182,3 +189,103 @@ def _judge_mark(task: Task, result: Examined) -> None:
             f"a mark at byte {byte_position} after {truth}",
             f"one at byte {mark.byte_position} after {point_at(mark)}",
         )
+
+
+def load_index(disk: Disk, task: Task, result: Examined) -> SparseIndex | None:
+    """The sparse index if there has to be a valid one. Also adds findings about its file."""
+    source, header, mark = task.source, result.header, result.mark
+    path = index_path_of(source.target)
+    if source.path != source.target or header is None or not disk.exists(path):
+        return None
+    if task.is_last:
+        if mark is None or not result.was_closed or mark.index < source.first_index:
+            # An index from an earlier close is outdated. Its seal shows that.
+            return None
+        seal = seal_of(header, mark.index, mark.byte_position)
+    elif mark is not None and mark.byte_position == result.size_bytes:
+        seal = seal_of(header, mark.index, result.size_bytes)
+    elif task.bound is None or task.bound.index <= source.first_index:
+        return None
+    else:
+        seal = seal_of(header, task.bound.index - 1, result.size_bytes)
+    try:
+        file = disk.open_readonly(path)
+        try:
+            raw = read_index(file)
+        finally:
+            file.close()
+    except OSError as error:
+        note_wrong_index(task, result, f"an error: {error.strerror}")
+        return None
+    index = decode_index(raw, seal, 1)
+    if index is None:
+        note_wrong_index(task, result, "a damaged index, or one of another state of the log")
+    return index
+
+
+def note_wrong_index(task: Task, result: Examined, found: str) -> None:
+    """Add a finding about the index file."""
+    result.is_index_wrong = True
+    result.note(
+        Severity.REPAIRABLE,
+        Flaw.INDEX,
+        0,
+        "the sparse index of the segment",
+        f"{found}: it is rebuilt when it is needed",
+        file=index_path_of(task.source.target),
+    )
+
+
+def check_header(task: Task, reader: SafeReader, result: Examined) -> None:
+    source, before = task.source, task.before
+    raw = reader.read_at(0, _PAGE_BYTES)
+    try:
+        result.header = header = decode_segment_header(raw, source.path)
+    except Corrupt as error:
+        # The batches will show what the header contained.
+        severity = Severity.REPAIRABLE if before is not None else Severity.DAMAGE
+        result.note(severity, Flaw.HEADER, error.position, error.expected, error.got)
+        known = before is not None and before.index == source.first_index
+        if before is not None and known:
+            result.begin = before
+        else:
+            result.begin = Point(source.first_index, Offset(0), Term(0), 0)
+            result.is_begin_known = source.first_index == 1
+        return
+    result.begin = Point(
+        header.first_index, header.base_offset, header.prev_term, header.prev_timestamp_ms
+    )
+    if before is not None and before.index == header.first_index and before != result.begin:
+        result.note(
+            Severity.DAMAGE, Flaw.FOREIGN, 0, f"to continue {before}", f"to continue {result.begin}"
+        )
+    if raw[HEADER_BYTES:].strip(b"\0"):
+        result.note(Severity.NOTE, Flaw.PADDING, HEADER_BYTES, "zeros", "other bytes")
+
+
+def check_marks(task: Task, reader: SafeReader, result: Examined) -> None:
+    attempts = _OPEN_ATTEMPTS if task.is_open and task.is_last else 1
+    pages = [(at, reader.read_at(at, _PAGE_BYTES)) for at in (_PAGE_BYTES, 2 * _PAGE_BYTES)]
+    marks = MarkPages()
+    for _ in range(attempts):
+        result.mark, result.damaged_slots = marks.load(reader), marks.damaged(reader)
+        if not result.damaged_slots:
+            break
+    if result.mark is None:
+        result.is_mark_wrong = True
+        found = "two damaged slots" if result.damaged_slots else "none"
+        severity = Severity.DAMAGE if task.is_last else Severity.REPAIRABLE
+        result.note(severity, Flaw.MARK, _PAGE_BYTES, "a valid mark", found)
+    else:
+        for place in result.damaged_slots:
+            result.note(
+                Severity.REPAIRABLE,
+                Flaw.MARK_SLOT,
+                place,
+                "a valid slot",
+                "corrupt data; the other slot is used",
+            )
+    slot_bytes = marks.slot_bytes
+    for at, page in pages:
+        if page[slot_bytes:].strip(b"\0"):
+            result.note(Severity.NOTE, Flaw.PADDING, at + slot_bytes, "zeros", "other bytes")

@@ -17,13 +17,18 @@ An embedded log has no journal, and no batch of it is ever replaced.
 Two more things follow from the commands of a partition, which this package cannot decode: the
 aborted transactions (``partition/transaction_outcomes.py``), and the records in object
 storage (``backups/uploads.py``). ``backups/node_files.py`` tells which replicas a node should have.
+
+In a cluster with a single node, all durable batches are committed. The commit file says that too,
+but it may be lost, and releases before 0.5 wrote none.
 """
 
+import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog._base.ports import Clock, Disk
+from quorumlog._base.runtime.durable_files import read_file
 from quorumlog.errors import Corrupt, IncompleteLog, IndexOutOfRange
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
@@ -34,12 +39,17 @@ from quorumlog.log.journal.entries import continuation, stranded
 from quorumlog.log.opening.install import install_index_of
 from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
 from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit
-from quorumlog.log.replica.single_node import is_single_node
 from quorumlog.log.replica.stored import stored_end, stored_headers
-from quorumlog.types import Index, Offset, RaftGroupId, Term
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
+from quorumlog.log.segments.paths import parent_of
+from quorumlog.log.state_snapshot import load_newest
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.types import METADATA_GROUP, Index, Offset, RaftGroupId, Term
 
 _MAY_CHANGE_MEMBERS: Final = (Kind.CONFIG, Kind.GAP)
 """A gap does not tell which batches it has replaced."""
+
+_ANY_INDEX: Final = (1 << 64) - 1
 
 
 class Journaled(Protocol):
@@ -265,3 +275,24 @@ class ReplicaReader:
                     index = header.index
         self._alone_through = term, index
         return index
+
+
+def is_single_node(disk: Disk, groups_directory: str) -> bool:
+    """Whether the node has formed its cluster alone, and the members of the metadata have never
+    changed. Each node that joins becomes one. False if the files cannot be read."""
+    metadata = f"{groups_directory}/{METADATA_GROUP}"
+    unreadable = suppress(ValueError, LookupError, TypeError, Corrupt, IndexOutOfRange)
+    with IgnoredOSErrors(), unreadable:
+        identity = json.loads(read_file(disk, f"{parent_of(groups_directory)}/{IDENTITY_NAME}"))
+        if [seat["node_id"] for seat in identity["voters"]] != [identity["node_id"]]:
+            return False
+        state = load_newest(disk, metadata, _ANY_INDEX).snapshot
+        if state is not None and state.configuration:
+            return False
+        next_index = Index(1 if state is None else state.index + 1)
+        for header in stored_headers(disk, metadata, next_index):
+            if header.index != next_index or header.kind in (Kind.CONFIG, Kind.GAP):
+                return False
+            next_index = header.next_index
+        return next_index > 1
+    return False

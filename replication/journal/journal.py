@@ -5,6 +5,11 @@ one before has ended. It takes the new batches of all its *members*, appends the
 one batch, flushes that, and hands the members back to the pipeline.
 
 If a write fails, nothing is acknowledged, and its members flush their own logs.
+
+A group that is the only one of its node that writes flushes directly (:class:`LoneWriter`): that is
+one flush either way, and its batches are written only once. One pass of the pipeline cannot tell.
+At a moderate load over many partitions, most passes have one group, and each would begin a flush of
+its own instead of sharing the next journal write.
 """
 
 import asyncio
@@ -12,7 +17,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from math import inf
+from typing import Any, Final
 
 from quorumlog._base.ports import Clock, Executor
 from quorumlog._base.runtime.tasks import as_future
@@ -25,13 +31,17 @@ from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.journal.checkpoints import Checkpointer
 from quorumlog.replication.journal.config import MAX_WRITE_BYTES
 from quorumlog.replication.journal.files import JournalFiles
-from quorumlog.replication.journal.lone_writer import LoneWriter
 from quorumlog.replication.journal.preallocation import Preallocator
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.worklists import Worklists
 from quorumlog.types import METADATA_GROUP, Offset, RaftGroupId
+
+_ALONE_AFTER_FLUSHES: Final = 4
+"""A group is alone once no other one has had batches during this many of its flushes."""
+_ALONE_AFTER_S: Final = 1.0
+"""It is also alone if no group at all has had batches for this time."""
 
 
 @dataclass(slots=True)
@@ -357,3 +367,22 @@ def _tell(replicas: Iterable[Replica], transition: Callable[[Persister], None]) 
         else:
             told.append(replica)
     return told
+
+
+class LoneWriter:
+    """``group`` had the last batches. None: several groups had them together."""
+
+    def __init__(self) -> None:
+        self.group: RaftGroupId | None = None
+        self._flushes_in_a_row = 0
+        self._last_s = -inf
+
+    def note_flush(self, group: RaftGroupId | None, now_s: float) -> bool:
+        """``group`` has batches to flush; None: several have. Returns whether it writes alone."""
+        if now_s - self._last_s > _ALONE_AFTER_S:
+            self._flushes_in_a_row = _ALONE_AFTER_FLUSHES
+        elif group != self.group:
+            self._flushes_in_a_row = 0
+        self._flushes_in_a_row += 1
+        self.group, self._last_s = group, now_s
+        return group is not None and self._flushes_in_a_row > _ALONE_AFTER_FLUSHES

@@ -22,8 +22,7 @@ from quorumlog.log.replica.commit_file import (
     load_commits,
 )
 from quorumlog.log.replica.following import follow_log
-from quorumlog.log.replica.reader import ReplicaReader
-from quorumlog.log.replica.single_node import is_single_node
+from quorumlog.log.replica.reader import ReplicaReader, is_single_node
 from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.server.node.node import Node
 from quorumlog.types import RecordData

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from quorumlog._base.ports import MemberState
 from quorumlog.discovery.config import GossipConfig
-from quorumlog.discovery.core.filters import matches_all
 from quorumlog.discovery.core.gossip_core import GossipCore
 from quorumlog.discovery.core.lamport import MAX_BYTES, WINDOW, LamportClock, RecentMessages
 from quorumlog.discovery.core.output import (
@@ -20,7 +19,7 @@ from quorumlog.discovery.core.output import (
     Output,
     SendPacket,
 )
-from quorumlog.discovery.core.serf_layer import MAX_QUERIES
+from quorumlog.discovery.core.serf_layer import MAX_QUERIES, matches_all
 from quorumlog.discovery.wire.codec import encode_message
 from quorumlog.discovery.wire.messages import (
     Address,

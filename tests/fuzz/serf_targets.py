@@ -5,7 +5,7 @@ from typing import Final
 import msgpack
 
 from fuzz.target import Target, expect
-from quorumlog.discovery.core.filters import matches_all
+from quorumlog.discovery.core.serf_layer import matches_all
 from quorumlog.discovery.wire.lzw import decompress
 from quorumlog.discovery.wire.messages import User
 from quorumlog.discovery.wire.serf_codec import (

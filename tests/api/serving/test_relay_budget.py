@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from quorumlog.api.serving import relay_budget as limits
+from quorumlog.api.serving import grpc_relay as limits
 from quorumlog.errors import Overloaded
 
 

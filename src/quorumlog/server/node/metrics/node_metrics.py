@@ -32,14 +32,13 @@ from quorumlog.server.node.config import NodeConfig
 from quorumlog.server.node.core import NodeCore, Resources
 from quorumlog.server.node.metrics import families as f
 from quorumlog.server.node.metrics.checkpoint_lag import CheckpointLagMetrics
-from quorumlog.server.node.metrics.damage import DamageMetrics
+from quorumlog.server.node.metrics.damage import DamageMetrics, kept_files
 from quorumlog.server.node.metrics.expiry import add_certificates, add_tokens
 from quorumlog.server.node.metrics.files import FileMetrics
 from quorumlog.server.node.metrics.group_lag import GroupLagMetrics
 from quorumlog.server.node.metrics.limit_use import LimitMetrics
 from quorumlog.server.node.metrics.partitions import PartitionMetrics, peer_labels
 from quorumlog.server.node.metrics.problems import ProblemWatch
-from quorumlog.server.node.metrics.quarantine import kept_files
 from quorumlog.server.node.metrics.quotas import add_quotas
 from quorumlog.server.node.metrics.scraper import Scraper
 from quorumlog.server.status.backlogs import backlogs_at
