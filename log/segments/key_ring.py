@@ -30,6 +30,7 @@ from typing import Final
 
 from quorumlog._base.quoting import command_line, shell_word
 from quorumlog._base.runtime.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
+from quorumlog._base.text import NotText, text_of
 from quorumlog.errors import ConfigError
 from quorumlog.log.segments.segment_header import MAX_KEY_ID_BYTES
 
@@ -251,10 +252,10 @@ def _read(path: str) -> str:
         raise ConfigError(
             f"key file {path} is larger than {MAX_FILE_BYTES} bytes, so it is not a key file"
         )
-    text = raw.decode("utf-8-sig", errors="replace")
-    if "\ufffd" in text:
-        raise ConfigError(f"key file {path} is not text in UTF-8")
-    return text
+    try:
+        return text_of(raw)
+    except NotText as error:
+        raise ConfigError(f"key file {path} {error}") from None
 
 
 def check_trust(path: str, status: os.stat_result) -> None:

@@ -130,8 +130,9 @@ FILE_TARGETS: Final = tuple(
         (
             "detected-file",
             partial(_check_rows, **_FIELDS),
-            [_CSV, _JSON, _AUTUMN, _GERMAN.encode("utf-16"), gzip.compress(_CSV, mtime=0)],
+            [_CSV, _JSON, _AUTUMN, _GERMAN.encode("utf-8-sig"), gzip.compress(_CSV, mtime=0)],
         ),
+        ("utf-16-file", partial(_check_rows, encoding="utf-16"), [_GERMAN.encode("utf-16")]),
         ("pandas-metadata", _check_pandas_metadata, [_PANDAS]),
         ("lines-of-csv", _check_lines_of_csv, [_CSV, _DUMP]),
         (

@@ -15,6 +15,8 @@ from typing import Final
 
 BYTE_ORDER_MARK: Final = "\ufeff"
 
+_MARK: Final = re.compile(rb"\xef\xbb\xbf|\xff\xfe(?:\0\0)?|(?:\0\0)?\xfe\xff")
+"""The byte order mark in UTF-8, UTF-16 and UTF-32."""
 _BAD_BYTE: Final = re.compile("[\ud800-\udfff]")
 
 
@@ -56,3 +58,17 @@ def decode_chunks(chunks: Iterable[bytes], encoding: str | None = None) -> Itera
 def has_bad_bytes(text: str) -> bool:
     """Whether ``text`` was decoded from bytes that are not valid in their encoding."""
     return not text.isascii() and _BAD_BYTE.search(text) is not None
+
+
+def has_foreign_mark(head: bytes, encoding: str | None = None) -> bool:
+    """Whether the input begins with the byte order mark of another encoding, and so has to be
+    refused. An encoding such as cp1252 would decode it without an error, as the wrong text."""
+    mark = _MARK.match(head)
+    if mark is None:
+        return False
+    return mark[0].decode(encoding or "utf-8", "replace") not in ("", BYTE_ORDER_MARK)
+
+
+def without_mark(line: bytes) -> bytes:
+    """For lines that stay bytes, and need not be text."""
+    return line.removeprefix(codecs.BOM_UTF8)

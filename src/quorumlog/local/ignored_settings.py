@@ -9,6 +9,7 @@ import tomllib
 from typing import Final
 
 from quorumlog._base.program_warnings import warn_of_clear_text, warn_of_loss
+from quorumlog._base.text import text_of
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
 
 ONLY_FOR_SERVE: Final = frozenset(
@@ -64,8 +65,8 @@ def warn_unless_encrypted(directory: str) -> None:
 
 
 def _read(path: str) -> dict[str, object]:
-    with open(path, encoding="utf-8-sig") as file:
-        return tomllib.loads(file.read())
+    with open(path, "rb") as file:
+        return tomllib.loads(text_of(file.read()))
 
 
 def _is_for_serve(data_dir: object, directory: str) -> bool:

@@ -32,7 +32,7 @@ _NOT_OF_A_NODE: Final = frozenset(
 """Large packages of quorumlog from which the node of a directory imports nothing lazily."""
 
 _LAZY_LIBRARIES: Final = (
-    *("_xxsubinterpreters", "concurrent.futures.thread", "encodings.idna", "encodings.utf_8_sig"),
+    *("_xxsubinterpreters", "concurrent.futures.thread", "encodings.idna"),
     *("ctypes", "difflib", "tempfile", "tomllib", "google.protobuf.json_format", "structlog"),
     *("backports.zstd", "compression.zstd", "cramjam", "uvloop"),
     *("cryptography.hazmat.primitives.ciphers.aead", "dns.asyncresolver", "dns.rdtypes.IN.SRV"),

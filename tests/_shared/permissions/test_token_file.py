@@ -144,3 +144,7 @@ def test_a_token_file_may_come_from_an_editor_on_windows(tmp_path):
     secret = new_secret()
     (tmp_path / "token").write_bytes(f"{secret}\r\n".encode("utf-8-sig"))
     assert read_token(tmp_path / "token") == secret
+    for encoding in ("utf-16", "utf-16-le"):
+        (tmp_path / "token").write_bytes(secret.encode(encoding))
+        with pytest.raises(ConfigError, match="save it as UTF-8"):
+            read_token(tmp_path / "token")

@@ -262,7 +262,7 @@ def test_a_row_that_is_evidently_half_written_is_cut_off(encoding, separator):
             or whole[:end].decode(encoding, "replace") == start + separator * 2
         ):
             continue  # a whole row, whose last cell is empty
-        reading = read(whole[:end])
+        reading = read(whole[:end], f"--encoding {encoding}")
         assert reading.rows == [[1, 'x"', "y"]], end
         assert [row.is_cut_off for row in reading.bad_rows] == [True], end
 

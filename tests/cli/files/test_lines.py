@@ -17,18 +17,22 @@ def values_in(data, **options):
 def test_encodings_and_line_ends_do_not_matter(encoding, end, monkeypatch):
     monkeypatch.setattr(source, "READ_BYTES", 3)
     text = "a:ü\n\nb:\n".replace("\n", end)
-    assert values_in(text.encode(encoding)) == ["a:ü".encode(), b"", b"b:"]
+    options = {} if "8" in encoding else {"format": "lines", "encoding": encoding}
+    assert values_in(text.encode(encoding), **options) == ["a:ü".encode(), b"", b"b:"]
     keyed = [RecordData("ü".encode(), b"a"), RecordData(b"", b"b")]
-    assert records_in((text + end).encode(encoding), key_sep=":") == keyed
+    assert records_in((text + end).encode(encoding), key_sep=":", **options) == keyed
 
 
 def test_joined_and_empty_files_leave_no_marks():
     assert values_in("a\r\n".encode("utf-8-sig") * 2 + b"\x1a") == [b"a", b"a"]
+    assert values_in("".encode("utf-8-sig")) == []
     for encoding in ("utf-8-sig", "utf-16", "utf-32"):
-        assert values_in("".encode(encoding)) == []
+        joined = "a\r\n".encode(encoding) * 2
+        assert values_in(joined, format="lines", encoding=encoding) == [b"a", b"a"]
+        assert values_in("".encode(encoding), format="lines", encoding=encoding) == []
 
 
-@pytest.mark.parametrize("data", [b"a\nb\r\nc", b"\xff\xfe\x80\n\xfc", b"a\rb"])
+@pytest.mark.parametrize("data", [b"a\nb\r\nc", b"\xff\x80\n\xfc", b"a\rb"])
 def test_bytes_that_are_no_text_from_windows_stay(data):
     assert values_in(data) == data.split(b"\n")
 
@@ -43,4 +47,4 @@ def test_errors_name_the_line_or_the_encoding():
     with pytest.raises(InvalidArgument, match="line 3 has no key separator"):
         records_in(b"a:1\r\n\r\nb\r\n", key_sep=":")
     with pytest.raises(InvalidArgument, match="not valid utf-16"):
-        records_in("a\r\nb".encode("utf-16")[:-1])
+        records_in("a\r\nb".encode("utf-16")[:-1], format="lines", encoding="utf-16")

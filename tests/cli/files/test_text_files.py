@@ -46,7 +46,34 @@ def test_encodings_and_ends_of_lines_do_not_matter(encoding, monkeypatch):
     monkeypatch.setattr(source, "READ_BYTES", 3)
     for text in (CSV, JSON):
         for end in ("\n", "\r\n", "\r", "\n \n"):
-            assert records_in(text.replace("\n", end).encode(encoding), **FIELDS) == RECORDS
+            data = text.replace("\n", end).encode(encoding)
+            assert records_in(data, encoding=encoding, **FIELDS) == RECORDS
+            if "8" in encoding:
+                assert records_in(data, **FIELDS) == RECORDS
+
+
+@pytest.mark.parametrize("format", [None, "csv", "jsonl", "json", "lines"])
+@pytest.mark.parametrize(
+    ("data", "given"),
+    [
+        (JSON.encode("utf-16"), None),
+        (JSON.encode("utf-32"), None),
+        ("\ufeff日本".encode("utf-16-be"), None),
+        ('{"a":1}\n'.encode("utf-16-le"), None),
+        ('{"a":1}\n'.encode("utf-16-be"), "utf-8"),
+        (JSON.encode("utf-8-sig"), "cp1252"),
+        (JSON.encode("utf-16"), "cp1252"),
+        (JSON.encode("utf-16-le"), "cp1252"),
+        (f"\ufeff{JSON}".encode("utf-16-be"), "utf-16-le"),
+        (JSON.encode(), "utf-16"),
+    ],
+    ids=range(10),
+)
+def test_another_encoding_is_refused_with_the_option(data, given, format):
+    if format == "lines" and given is None:
+        return  # nothing is decoded
+    with pytest.raises(InvalidArgument, match="--encoding"):
+        records_in(data, format=format, encoding=given)
 
 
 @pytest.mark.parametrize(
@@ -147,7 +174,7 @@ def test_json_keeps_its_digits_and_loses_nan():
         (b"t,a\n\nt,a", "line 3 repeats the header"),
         (b"\xef\xbb\xbft,a\n\n" * 2, "line 3 repeats the header"),
         (b'\xef\xbb\xbf"t","a"\n\n' * 2, "line 3 repeats the header"),
-        ("t,a\n\n".encode("utf-16") * 2, "line 3 repeats the header"),
+        ("t,a\n\n".encode("utf-16") * 2, "--encoding utf-16"),
         (b"Report\nt;a\nx;1", "--header-line"),
         (b"x,1\ny,2", "line 1 may not be the header"),
         (b"t,t\n1,2", "'t' twice"),
@@ -208,10 +235,13 @@ def test_a_pattern_does_not_drop_am_or_pm():
     assert parse_time("2013-07-01 14:30 pm", form, UTC).iso() == "2013-07-01T14:30:00Z"
 
 
-def test_joined_files_lose_their_byte_order_marks_but_a_cell_keeps_one():
-    data = '"k","a\n\ufeffb"\n'.encode("utf-8-sig") * 60
+@pytest.mark.parametrize("encoding", [None, "utf-16"])
+def test_joined_files_lose_their_byte_order_marks_but_a_cell_keeps_one(encoding):
+    data = '"k","a\n\ufeffb"\n'.encode(encoding or "utf-8-sig") * 60
     expected = RecordData('{"column_1":"k","column_2":"a\\n\ufeffb"}'.encode(), b"k")
-    assert records_in(data, header_line=0, key_field="column_1") == [expected] * 60
+    assert (
+        records_in(data, header_line=0, key_field="column_1", encoding=encoding) == [expected] * 60
+    )
 
 
 def test_a_long_line_is_split_once(monkeypatch):

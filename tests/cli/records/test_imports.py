@@ -356,6 +356,17 @@ def test_a_grown_file_continues_although_a_column_has_changed_its_type(topic):
     assert topic.numbers() == [0, 1, 2]
 
 
+@pytest.mark.parametrize("options", [["--input", "jsonl"], ["--input", "lines", "--resume"]])
+def test_an_import_continues_after_its_file_was_saved_in_another_encoding(topic, options):
+    """The progress is a hash of the records, so it is the same however they were decoded."""
+    write("a.txt", lines(range(20)))
+    interrupted(topic, 2, "a.txt", *options)
+    Path("a.txt").write_text(lines(range(20)), encoding="utf-16", newline="\r\n")
+    assert "--encoding" in topic.load("a.txt", "--resume").err
+    assert topic.load("a.txt", *options, "--encoding", "utf-16").code == 0
+    assert topic.numbers() == list(range(20))
+
+
 def stop_as_release_0_3(topic, name, text):
     """That release stored no details."""
     write(name, text)
@@ -509,12 +520,13 @@ def test_csv_from_a_pipe_may_be_cut_off_too_but_plain_lines_need_no_newline(topi
     ("data", "options"),
     [
         (b'n,m\n1,a\n2,"b,""c"""', ["--input", "csv"]),
-        ('n,m\n1,a\n2,"b"'.encode("utf-16"), ["--input", "csv"]),
+        ('n,m\n1,a\n2,"b"'.encode("utf-16"), ["--encoding", "utf-16"]),
+        ('\ufeffn,m\n1,a\n2,"b"'.encode("utf-16-be"), ["--encoding", "utf-16"]),
         (gzip.compress(b"n\n1\n2", mtime=0), ["--input", "csv"]),
         (b'{"n":1}\n{"n":2}', []),
         (b'k={"n":1}\nk={"n":2}', ["--key-sep", "="]),
     ],
-    ids=["quoted", "utf-16", "gzip", "json", "keys"],
+    ids=["quoted", "utf-16", "big-endian", "gzip", "json", "keys"],
 )
 def test_a_last_line_that_shows_its_end_needs_no_newline(topic, data, options):
     Path("a").write_bytes(data)
@@ -527,14 +539,14 @@ def test_a_last_line_that_shows_its_end_needs_no_newline(topic, data, options):
 def test_half_a_cell_waits_while_the_file_is_open(topic, encoding):
     with open("a.csv", "w", encoding=encoding) as file:
         print("m,n\n0,11\n0,2", end="", file=file, flush=True)
-        assert "no end yet" in topic.load("a.csv", "--input", "csv").err
+        assert "no end yet" in topic.load("a.csv", "--encoding", encoding).err
         file.write("2\n0,3")
-    assert "may be cut off" in topic.load("a.csv", "--input", "csv").err
-    assert "no end yet" in topic.load("a.csv", "--input", "csv", *SKIP).err
+    assert "may be cut off" in topic.load("a.csv", "--encoding", encoding).err
+    assert "no end yet" in topic.load("a.csv", "--encoding", encoding, *SKIP).err
     assert topic.numbers() == [11, 22]
     with open("a.csv", "a", encoding=encoding) as file:
         file.write("\n")
-    topic.load("a.csv", "--input", "csv")
+    topic.load("a.csv", "--encoding", encoding)
     assert topic.numbers() == [11, 22, 3]
 
 

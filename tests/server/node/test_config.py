@@ -86,7 +86,7 @@ def test_a_configuration_file_is_utf_8_with_an_optional_byte_order_mark(tmp_path
     file.write_text('name = "ü"', encoding="utf-8-sig")
     assert load_config({}, {}, str(file)).name == "ü"
     file.write_text('name = "ü"', encoding="utf-16")
-    with pytest.raises(ConfigError, match=r"node\.toml must be encoded in UTF-8"):
+    with pytest.raises(ConfigError, match=r"node\.toml is not text in UTF-8: save it as UTF-8"):
         load_config({}, {}, str(file))
 
 

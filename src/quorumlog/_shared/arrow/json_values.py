@@ -9,6 +9,7 @@ import json
 from typing import Any, Final
 
 from quorumlog._base.runtime.json_fields import object_of
+from quorumlog._base.text import NotText, text_of
 
 Path = tuple[str, ...]
 """The names that lead to a nested field. ``ITEMS`` is the step into an array."""
@@ -79,7 +80,9 @@ def parse(text: str) -> Any:
 def load(value: bytes) -> dict[str, Any]:
     """Parse the value of a record, which must be a JSON object. Raises Misfit."""
     try:
-        document = parse(value.decode().removeprefix("\ufeff"))
+        document = parse(text_of(value))
+    except NotText:
+        raise misfit_of_value("it is not valid JSON (it is not text in UTF-8)") from None
     except (ValueError, RecursionError) as error:
         raise misfit_of_value(f"it is not valid JSON ({error})") from None
     if not isinstance(document, dict):

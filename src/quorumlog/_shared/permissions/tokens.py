@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._base.text import NotText, text_of
 from quorumlog._shared.permissions.rules import check_principal
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
@@ -28,7 +29,7 @@ MAX_TTL_S: Final = 100 * 366 * 86_400
 
 _PREFIX: Final = "qlt_"
 _MAX_NAME_CHARACTERS: Final = 128
-_MAX_FILE_CHARACTERS: Final = 4096
+_MAX_FILE_BYTES: Final = 4096
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -110,8 +111,10 @@ def chosen_token(
 def read_token(path: str | os.PathLike[str]) -> str:
     """Return the token in a file. Raises ConfigError if there is none."""
     try:
-        with open(path, encoding="utf-8-sig", errors="replace") as file:
-            token = chosen_token(file.read(_MAX_FILE_CHARACTERS))
+        with open(path, "rb") as file:
+            token = chosen_token(text_of(file.read(_MAX_FILE_BYTES)))
+    except NotText as error:
+        raise ConfigError(f"{os.fspath(path)} {error}") from None
     except OSError as error:
         # Without the path, which may be a token by mistake.
         raise ConfigError(f"the file cannot be read: {error.strerror}") from None

@@ -13,10 +13,10 @@ from typing import Final
 
 from quorumlog.cli.files.csv.reader import read_csv
 from quorumlog.cli.files.json_lines import read_json_records, read_json_rows
-from quorumlog.cli.files.lines import is_wide_text, read_lines
+from quorumlog.cli.files.lines import read_lines
 from quorumlog.cli.files.rows import Block, Notify, ReadOptions
 from quorumlog.cli.files.source import Source
-from quorumlog.cli.files.text import encoding_of, is_binary
+from quorumlog.cli.files.text import UTF_16_ADVICE, head_text, is_binary
 from quorumlog.errors import ConfigError, InvalidArgument
 
 _SUFFIXES: Final = {
@@ -42,33 +42,32 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
     """Return the value of ``--input`` that applies. Raises InvalidArgument for a binary file.
 
     Scripts rely on ``quorumlog produce`` to append the lines of plain text, whatever the file is
-    called. So text is read as rows only if an option asks for rows, or if its bytes are of no use
-    as lines. Otherwise ``hint`` tells the user how to import it.
+    called. So text is read as rows only if an option asks for rows, or if it is
+    compressed. Otherwise ``hint`` tells the user how to import it.
     """
     if options.format is not None:
         return options.format
     if is_parquet(source):
         return "parquet"
-    encoding = encoding_of(source.head, options.encoding)
-    text = source.head.decode(encoding, "replace").lstrip("\ufeff \t\r\n")
-    # A separator of keys applies only to lines, so with one the input is never taken for rows.
-    if options.key_sep is None and not is_binary(text.encode(errors="replace")):
-        # The format that the first line or the name of the file suggests, if any.
-        evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
-        has_options = options != ReadOptions()
-        is_plain = source.compression is None and encoding == "utf-8"
-        if evident and (has_options or not is_plain):
-            return evident
-        if has_options:
-            return "jsonl" if text[:1] in "{[" else "csv"
-        if evident and hint:
-            hint(f"each line is appended as it is: to import the file, pass --input {evident}")
-    if is_binary(source.head) and not is_wide_text(source.head):
-        what = "binary" if encoding == "utf-8" else f"binary or {encoding}"
+    text = head_text(source, options.encoding)
+    if is_binary(text.encode(errors="replace")):
         raise InvalidArgument(
-            f"the input is {what}: pass its format with --input, or --input lines to split its "
-            "bytes at each newline"
+            "the input is binary, or needs --encoding: pass its format with --input, or --input "
+            f"lines to split its bytes at each newline; if it is UTF-16, also {UTF_16_ADVICE}"
         )
+    # A separator of keys applies only to lines, so with one the input is never taken for rows.
+    if options.key_sep is not None:
+        return "lines"
+    text = text.lstrip(" \t\r\n")
+    # The format that the first line or the name of the file suggests, if any.
+    evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
+    has_options = options != ReadOptions()
+    if evident and (has_options or source.compression):
+        return evident
+    if has_options:
+        return "jsonl" if text[:1] in "{[" else "csv"
+    if evident and hint:
+        hint(f"each line is appended as it is: to import the file, pass --input {evident}")
     return "lines"
 
 

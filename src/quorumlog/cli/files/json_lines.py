@@ -19,11 +19,12 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from quorumlog._base.scalars import known_ms
+from quorumlog._base.text import BYTE_ORDER_MARK, has_bad_bytes
 from quorumlog.cli.files.fields import EventTimes, key_of, text_at
 from quorumlog.cli.files.repeated_hours import TimeCell
 from quorumlog.cli.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
 from quorumlog.cli.files.source import Source
-from quorumlog.cli.files.text import encoding_of, has_bad_bytes, is_cut_off, not_text, text_lines
+from quorumlog.cli.files.text import head_text, is_cut_off, not_text, text_lines
 from quorumlog.cli.files.times import RepeatedTime
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import RecordData
@@ -35,7 +36,7 @@ _RECORD_MEMBERS: Final = frozenset(
     | {name + form for name in ("key", "value", "headers") for form in ("", _BASE64)}
 )
 _STRING_OR_CONSTANT: Final = re.compile(r'(?P<string>"(?:[^"\\]|\\.)*+")|NaN|-?Infinity')
-_SPACE: Final = " \t\r\n\ufeff"
+_SPACE: Final = " \t\r\n" + BYTE_ORDER_MARK
 """Files that were joined have a byte order mark in the middle."""
 _ONE_A_LINE: Final = "each line must be one JSON object"
 _AS_LINES: Final = "correct it, or pass only --input lines to store each line as it is"
@@ -62,19 +63,17 @@ def _blocks(
     source: Source, options: ReadOptions, parse: Callable[[str, int], _Parsed]
 ) -> Iterator[Block]:
     """Yield a record for each line that is not empty, or a bad row if ``parse`` raises."""
-    encoding = encoding_of(source.head, options.encoding)
-    head = source.head.decode(encoding, "replace")
-    if head.lstrip(_SPACE).startswith("["):
+    if head_text(source, options.encoding).lstrip(_SPACE).startswith("["):
         # Before the line is read, because an array of all rows may exceed the limit of a line.
         raise InvalidArgument(f"line 1: {_ONE_A_LINE}, as `jq -c '.[]'` prints them for an array")
     first = 1
     for lines in text_lines(source, options.encoding):
-        yield _block(lines, first, encoding, parse)
+        yield _block(lines, first, options.encoding, parse)
         first += len(lines)
 
 
 def _block(
-    lines: list[str], first: int, encoding: str, parse: Callable[[str, int], _Parsed]
+    lines: list[str], first: int, encoding: str | None, parse: Callable[[str, int], _Parsed]
 ) -> Block:
     """``lines`` have their line ends, and the first one has the number ``first``."""
     numbers: list[int] = []

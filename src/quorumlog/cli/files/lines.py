@@ -3,18 +3,21 @@
 With ``--input lines``, a record has exactly the bytes between two newlines. Otherwise a text file
 from Windows gives the same records as one from Unix. Its first line tells which it is, so a
 carriage return in a later line of a Unix file remains data.
+
+Lines are decoded only with ``--encoding``. They are then stored as UTF-8, without carriage returns
+at their ends.
 """
 
-import codecs
 from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
+from quorumlog._base.text import BYTE_ORDER_MARK, decode_chunks, has_bad_bytes, without_mark
 from quorumlog.cli.files.rows import BadRow, Block, ReadOptions, too_large
 from quorumlog.cli.files.source import READ_BYTES, Source
-from quorumlog.cli.files.text import encoding_of, is_binary, not_text
+from quorumlog.cli.files.text import head_text, not_text
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 
-_NO_LAST_LINES: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, b"\x1a")
+_NO_LAST_LINES: Final = (BYTE_ORDER_MARK.encode(), b"\x1a")
 """An empty file of Notepad, and the Ctrl-Z with which ``copy`` ends the files that it joins."""
 
 
@@ -24,27 +27,26 @@ def read_lines(source: Source, options: ReadOptions) -> Iterator[Block]:
     With ``key_sep``, the bytes before its first occurrence are the key, and the rest is the value.
     A blank line then gives no record.
     """
-    if options.format == "lines":
+    arrivals: Iterator[list[bytes]]
+    if options.encoding is not None:
+        arrivals = map(_as_from_unix, _split(_as_utf8(source, options.encoding), _NO_LAST_LINES))
+    elif options.format == "lines":
         arrivals = _split(source.chunks())
     else:
-        chunks = _as_utf8(source) if is_wide_text(source.head) else source.chunks()
-        arrivals = _without_windows_marks(_split(chunks, _NO_LAST_LINES))
+        arrivals = _without_windows_marks(_split(source.chunks(), _NO_LAST_LINES))
     number = 1
     for lines in arrivals:
         yield _block(lines, number, options.key_sep)
         number += len(lines)
 
 
-def is_wide_text(head: bytes) -> bool:
-    """Whether a file looks binary only because it is UTF-16 or UTF-32 with a byte order mark."""
-    text = head.decode(encoding_of(head, None), "replace")
-    return text.startswith("\ufeff") and is_binary(head) and not is_binary(text.encode())
-
-
-def _as_utf8(source: Source) -> Iterator[bytes]:
-    encoding = encoding_of(source.head, None)
+def _as_utf8(source: Source, encoding: str) -> Iterator[bytes]:
+    head_text(source, encoding)
     try:
-        yield from map(str.encode, codecs.iterdecode(source.chunks(), encoding))
+        for text in decode_chunks(source.chunks(), encoding):
+            if "\0" in text or has_bad_bytes(text):
+                raise not_text("the input", encoding)
+            yield text.encode()
     except UnicodeError:
         raise not_text("the input", encoding) from None
 
@@ -72,15 +74,16 @@ def _split(chunks: Iterable[bytes], no_last_lines: Container[bytes] = ()) -> Ite
 
 
 def _without_windows_marks(arrivals: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
-    """Files that were joined have a byte order mark in later lines too."""
     is_from_windows = None
     for lines in arrivals:
         if is_from_windows is None:
-            is_from_windows = lines[0].startswith(codecs.BOM_UTF8) or lines[0].endswith(b"\r")
-        if is_from_windows:
-            yield [line.removeprefix(codecs.BOM_UTF8).removesuffix(b"\r") for line in lines]
-        else:
-            yield lines
+            is_from_windows = _as_from_unix(lines[:1]) != lines[:1]
+        yield _as_from_unix(lines) if is_from_windows else lines
+
+
+def _as_from_unix(lines: list[bytes]) -> list[bytes]:
+    """Files that were joined have a byte order mark in later lines too."""
+    return [without_mark(line).removesuffix(b"\r") for line in lines]
 
 
 def _block(lines: list[bytes], first: int, key_sep: str | None) -> Block:

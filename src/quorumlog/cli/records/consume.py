@@ -12,7 +12,6 @@ is committed only at the end.
 """
 
 import asyncio
-import codecs
 import os
 import signal
 import sys
@@ -29,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog._base.quoting import command_line, escaped
+from quorumlog._base.text import without_mark
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,
@@ -396,7 +396,7 @@ def _print_records(format: _Format, data: bytes) -> None:
     elif format.name == "json":
         print_bytes(escaped_json(data.decode()).encode())
     else:
-        lines = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+        lines = without_mark(data).replace(b"\r\n", b"\n")
         shown = escaped(lines, keep="\n\t").encode()
         if shown != lines:
             format.notify("a terminal gets escapes for control characters: --output raw has none")

@@ -20,7 +20,7 @@ _FORMATS_OF: Final = {
     "repartition": ("json",),
     "quote": ("csv",),
     "ambiguous_time": _ROWS,
-    "encoding": ("csv", "jsonl", "json"),
+    "encoding": ("lines", "csv", "jsonl", "json"),
     **dict.fromkeys(("key_field", "time_field", "time_format", "time_zone"), _ROWS),
     **dict.fromkeys(("separator", "decimal", "header_line", "nulls", "types"), ("csv",)),
 }
@@ -193,7 +193,8 @@ _OPTIONS: Final = (
         "--encoding",
         metavar="NAME",
         callback=_parsed(_encoding),
-        help="Decode text in this encoding. UTF-8 and UTF-16 are detected.",
+        help="Decode text in this encoding, such as cp1252 or utf-16. With --input lines, the "
+        "lines are stored as UTF-8, without carriage returns at their ends. [default: utf-8]",
     ),
     click.option(
         "--separator",

@@ -57,7 +57,8 @@ def reinterpret(
         readings = earlier_readings(source, options, progress.records)
     else:
         change = "the records that were imported before have a byte order mark or carriage returns"
-        readings = [EarlierReading(read_lines(source, replace(options, format="lines")), change)]
+        exact = replace(options, format="lines", encoding=None)
+        readings = [EarlierReading(read_lines(source, exact), change)]
     for reading in readings:
         last_line = _last_imported_line(reading.blocks, partition, progress)
         if last_line is not None:

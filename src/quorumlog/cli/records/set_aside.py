@@ -78,7 +78,8 @@ def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> 
     # The bad rows of a Parquet file are stored as lines of JSON.
     format = "jsonl" if format == "parquet" else format
     # `--input lines` would keep what an editor on Windows adds to the corrected file.
-    is_text = format == "lines" and request.reading.format is None
+    reading = request.reading
+    is_text = format == "lines" and (reading.format is None or reading.encoding is not None)
     options = [] if is_text else ["--input", format]
     if request.partition is not None:
         options += ["--partition", str(request.partition)]

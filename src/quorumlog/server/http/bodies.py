@@ -8,12 +8,12 @@ A key, a value or a header is text under its name, or any bytes under its name w
 """
 
 import base64
-import codecs
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
 from quorumlog._base.scalars import event_time_in_ms, known_ms, parse_iso
+from quorumlog._base.text import has_foreign_mark, without_mark
 from quorumlog.errors import InvalidArgument
 from quorumlog.server.http.json_input import documents
 from quorumlog.types import RecordData
@@ -31,10 +31,10 @@ _IGNORED: Final = ("topic", "partition", "offset", "timestamp_ms", "version")
 
 def lines_of(body: bytes, *, keeps_blank: bool) -> Iterator[bytes]:
     """Return the lines without their ends, and without the byte order mark of Windows editors."""
-    if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if has_foreign_mark(body):
         raise InvalidArgument("lines must not be UTF-16: save the file as UTF-8")
     _check_count(body.count(b"\n", 0, -1) + 1)
-    lines = body.removeprefix(codecs.BOM_UTF8).split(b"\n")
+    lines = without_mark(body).split(b"\n")
     if not lines[-1]:
         lines.pop()
     return (line.removesuffix(b"\r") for line in lines if keeps_blank or line.strip())

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NoReturn
 
+from quorumlog._base.text import NotText, text_of
 from quorumlog.errors import InvalidArgument
 
 _MAX_DEPTH: Final = 8
@@ -33,9 +34,9 @@ def documents(body: bytes, max_values: int) -> Iterator[object]:
         InvalidArgument: the body is not JSON, or a document exceeds the limits.
     """
     try:
-        reader = _Reader(body.decode("utf-8-sig"), max_values)
-    except UnicodeDecodeError as error:
-        raise InvalidArgument(f"JSON must be UTF-8, and byte {error.start} is not") from None
+        reader = _Reader(text_of(body), max_values)
+    except NotText as error:
+        raise InvalidArgument(f"the body {error}") from None
     if reader.take("["):
         for _ in reader.elements("]"):
             yield reader.document()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from quorumlog._base.runtime.budgets import MIN_TOTAL_BYTES
 from quorumlog._base.runtime.system import NO_EXTENSIONS, absolute_path, refuse_address
 from quorumlog._base.scalars import convert_fields
+from quorumlog._base.text import NotText, text_of
 from quorumlog._shared.net.addresses import check_can_be_dialled, is_wildcard, parse_address
 from quorumlog._shared.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.errors import ConfigError
@@ -438,14 +439,13 @@ def read_settings(path: str) -> dict[str, Any]:
     known = {field.name: field for field in fields(NodeConfig)}
     path = absolute_path("config", path)
     try:
-        # Editors on Windows begin a file with a byte order mark.
-        raw = tomllib.loads(Path(path).read_text(encoding="utf-8-sig"))
+        raw = tomllib.loads(text_of(Path(path).read_bytes()))
     except OSError as error:
         raise ConfigError(
             f"the configuration file {path} cannot be read: {error.strerror}"
         ) from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"the configuration file {path} must be encoded in UTF-8") from error
+    except NotText as error:
+        raise ConfigError(f"the configuration file {path} {error}") from error
     except (ValueError, RecursionError) as error:
         # TOML with too many digits or brackets raises these errors directly.
         raise ConfigError(f"the configuration file {path} is not valid TOML: {error}") from error

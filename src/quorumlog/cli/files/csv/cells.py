@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from quorumlog._base.text import BYTE_ORDER_MARK, has_bad_bytes
 from quorumlog.cli.files.csv.layout import (
     HEADER_ADVICE,
     QUOTE_ADVICE,
@@ -26,7 +27,7 @@ from quorumlog.cli.files.csv.layout import (
 )
 from quorumlog.cli.files.rows import BadRow, Notify, too_large
 from quorumlog.cli.files.source import READ_BYTES, Source
-from quorumlog.cli.files.text import has_bad_bytes, is_cut_off, not_text
+from quorumlog.cli.files.text import is_cut_off, not_text
 from quorumlog.errors import InvalidArgument
 
 _BLOCK_ROWS: Final = 500
@@ -116,7 +117,7 @@ class Cells:
             yield row_lines[-1]
         for line in self._lines:
             # Files that were joined have a byte order mark before some rows.
-            row_lines.append(line if row_lines else line.removeprefix("\ufeff"))
+            row_lines.append(line if row_lines else line.removeprefix(BYTE_ORDER_MARK))
             yield row_lines[-1]
 
     def _add(self, block: CellBlock, number: int, row: list[str], text: str) -> None:

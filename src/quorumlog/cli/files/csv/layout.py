@@ -16,9 +16,10 @@ from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog._base.text import has_bad_bytes
 from quorumlog.cli.files.rows import Notify, ReadOptions, check_fields, shown
 from quorumlog.cli.files.source import Source
-from quorumlog.cli.files.text import encoding_of, has_bad_bytes, is_cut_off, not_text, text_lines
+from quorumlog.cli.files.text import is_cut_off, not_text, text_lines
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
@@ -85,7 +86,7 @@ class Layout:
         skipped_lines: the number of lines before the first row.
     """
 
-    encoding: str
+    encoding: str | None
     dialect: Dialect
     names: Sequence[str]
     named_width: int
@@ -108,7 +109,7 @@ class Layout:
         return alike[0] if len(alike) == 1 else wanted
 
 
-def lines_of(source: Source, encoding: str) -> Iterator[str]:
+def lines_of(source: Source, encoding: str | None) -> Iterator[str]:
     """Begin a pass through the lines. Bytes that are not text spoil only the row that has them."""
     return chain.from_iterable(text_lines(source, encoding))
 
@@ -116,7 +117,7 @@ def lines_of(source: Source, encoding: str) -> Iterator[str]:
 def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | None:
     """Return None if the file has no content. Raises InvalidArgument if it is ambiguous."""
     csv.field_size_limit(MAX_CONFIGURED_RECORD_BYTES)
-    encoding = encoding_of(source.head, options.encoding)
+    encoding = options.encoding
     lines = lines_of(source, encoding)
     start = _start_of(lines, options, notify)
     if start is None:
@@ -323,7 +324,7 @@ def is_unclosed_quote(error: csv.Error) -> bool:
 
 
 def _first_row(
-    sample: list[str], number: int, dialect: Dialect, encoding: str
+    sample: list[str], number: int, dialect: Dialect, encoding: str | None
 ) -> tuple[list[str], list[str]]:
     """Return the cells of the first row, and the lines that it takes."""
     reader = dialect.split(sample)
@@ -337,7 +338,7 @@ def _first_row(
 
 
 def _layout_with_header(
-    header: list[str], lines: list[str], number: int, dialect: Dialect, encoding: str
+    header: list[str], lines: list[str], number: int, dialect: Dialect, encoding: str | None
 ) -> Layout:
     given = [cell.strip() for cell in header]
     return Layout(

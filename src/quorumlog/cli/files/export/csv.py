@@ -20,6 +20,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 from quorumlog._base.runtime.json_fields import column_names
 from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS, datetime_of
+from quorumlog._base.text import BYTE_ORDER_MARK, NotText, text_of
 from quorumlog.cli.files.export.fields import json_text, note_renamed, parse_json, unfit_value
 from quorumlog.cli.files.export.output import Output, Write
 from quorumlog.cli.files.rows import Notify, Number
@@ -68,7 +69,7 @@ class Cells:
     def header(self, names: Iterable[str]) -> bytes:
         """Return the first line. Excel reads UTF-8 only after a byte order mark."""
         cells = [name if name.isidentifier() else self._of_text(name) for name in names]
-        return f"\ufeff{','.join(cells)}\r\n".encode()
+        return f"{BYTE_ORDER_MARK}{','.join(cells)}\r\n".encode()
 
     def of_record(self, record: "ConsumedRecord") -> str:
         """Return the cells of ``_RECORD_COLUMNS``, with commas between them."""
@@ -225,8 +226,8 @@ def _fields_of(value: bytes | None) -> dict[str, Any]:
     if value is None:
         return {}
     try:
-        fields = parse_json(value.decode().removeprefix("\ufeff"))
-    except (json.JSONDecodeError, UnicodeDecodeError):
+        fields = parse_json(text_of(value))
+    except (json.JSONDecodeError, NotText):
         fields = None
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")

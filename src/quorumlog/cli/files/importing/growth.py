@@ -24,13 +24,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from quorumlog._base.text import BYTE_ORDER_MARK
 from quorumlog.cli.files.rows import BadRow, Block, Notify, ReadOptions
 from quorumlog.cli.files.source import READ_BYTES, Source
-from quorumlog.cli.files.text import encoding_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
-_NO_CONTENT: Final = "\ufeff\x1a"
+_NO_CONTENT: Final = BYTE_ORDER_MARK + "\x1a"
 """A byte order mark, and the Ctrl-Z with which ``copy`` ends a file."""
 
 
@@ -57,9 +57,8 @@ class LastLine:
         self._source = source
         self._notify = notify
         self._size_bytes = source.status().st_size
-        is_exact = options.format == "lines"
-        self._encoding = "utf-8" if is_exact else encoding_of(source.head, options.encoding)
-        self._line_ends = tuple(_encoded(end, self._encoding) for end in "\n\r")
+        self._encoding = options.encoding or "utf-8"
+        self._line_ends = self._encoded_line_ends()
         # A line end has at most four bytes, in UTF-32.
         self.is_whole = source.bytes_before(self._size_bytes, 4).endswith(self._line_ends)
         self.is_waiting = self.is_in_doubt = False
@@ -115,12 +114,28 @@ class LastLine:
         if size_bytes > MAX_CONFIGURED_RECORD_BYTES:
             return False
         data = self._source.bytes_before(self._size_bytes, size_bytes)
-        line = data.decode(self._encoding, "replace").strip(_NO_CONTENT)
+        line = self._text_of(data).strip(_NO_CONTENT)
         if format == "csv":
             return not line.strip() or _ends_with_quoted_cell(line, options)
         if options.key_sep is not None:
             line = line.partition(options.key_sep)[2] or line
         return not line or _is_json_container(line)
+
+    def _text_of(self, data: bytes) -> str:
+        """Decode bytes from the middle of the file."""
+        # UTF-16 and UTF-32 take their byte order from the first bytes, which are no text.
+        start = self._source.head[: len("".encode(self._encoding))]
+        if start.decode(self._encoding, "replace"):
+            start = b""
+        return (start + data).decode(self._encoding, "replace")
+
+    def _encoded_line_ends(self) -> tuple[bytes, ...]:
+        """Return LF and CR in the byte order of the file."""
+        ends = []
+        for end in "\n\r":
+            data = end.encode(self._encoding).removeprefix("".encode(self._encoding))
+            ends.append(data if self._text_of(data) == end else data[::-1])
+        return tuple(ends)
 
     def _start_of_last_line(self) -> int:
         end = self._size_bytes
@@ -155,11 +170,6 @@ def _is_json_container(line: str) -> bool:
         return isinstance(json.loads(line), dict | list)
     except (ValueError, RecursionError):
         return False
-
-
-def _encoded(character: str, encoding: str) -> bytes:
-    """Return ``character`` without the byte order mark that some encodings begin with."""
-    return character.encode(encoding).removeprefix("".encode(encoding))
 
 
 def _has_writer(path: str | None) -> bool:

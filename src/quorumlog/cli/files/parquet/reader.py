@@ -19,6 +19,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from quorumlog._base.text import has_bad_bytes
 from quorumlog.cli.files.fields import EventTimes, first_step, key_of, not_scalar, text_at
 from quorumlog.cli.files.parquet.batches import Batch, ParquetFile
 from quorumlog.cli.files.parquet.cells import Column, columns_of
@@ -35,7 +36,6 @@ from quorumlog.cli.files.rows import (
     too_large,
 )
 from quorumlog.cli.files.source import Source, is_failure_of_the_machine
-from quorumlog.cli.files.text import has_bad_bytes
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 
