@@ -208,7 +208,7 @@ def _work(
     async def in_tasks() -> None:
         async with (
             quorumlog.connect_async(path) as client,
-            client.group_consumer(topic, group, follow=False) as consumer,
+            client.consumer(topic, group=group, follow=False) as consumer,
         ):
             with _stopped_if_stuck(consumer.stop, lambda: returned_calls):
                 await consumer.work(partial(call_in_task, consumer.stop), **options)
@@ -218,7 +218,7 @@ def _work(
         return
     with (
         quorumlog.connect(path) as client,
-        client.group_consumer(topic, group, follow=False) as consumer,
+        client.consumer(topic, group=group, follow=False) as consumer,
         _stopped_if_stuck(consumer.stop, lambda: returned_calls),
     ):
         consumer.work(partial(call, consumer.stop), **options)

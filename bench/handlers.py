@@ -31,7 +31,7 @@ def measure_handlers(directory: Path, scale: Scale) -> list[Figure]:
 
 def _in_threads(client: quorumlog.Client) -> list[Figure]:
     def cpu_s(*, works: bool) -> float:
-        with client.group_consumer("t", uuid4().hex, follow=False, auto_commit_s=5) as consumer:
+        with client.consumer("t", group=uuid4().hex, follow=False, auto_commit_s=5) as consumer:
             began_s = time.process_time()
             if works:
                 consumer.work(lambda _: None)
@@ -59,8 +59,8 @@ async def _in_tasks(path: Path) -> list[Figure]:
         await asyncio.sleep(_WAIT_S)
 
     async def cpu_s(*, works: bool) -> float:
-        async with client.group_consumer(
-            "t", uuid4().hex, follow=False, auto_commit_s=5
+        async with client.consumer(
+            "t", group=uuid4().hex, follow=False, auto_commit_s=5
         ) as consumer:
             began_s = time.process_time()
             if works:

@@ -86,7 +86,7 @@ KINDS: Final = {
     "file-client": Kind(lambda s: s.call("connect", s.folder / "shared"), _list_topics),
     "producer": Kind(lambda s: s.client.producer("output"), lambda it: it.send(b"value")),
     "consumer": Kind(lambda s: s.client.consumer(_TOPIC), _first),
-    "multi-topic": Kind(lambda s: s.client.multi_topic_consumer([_TOPIC]), _first),
+    "multi-topic": Kind(lambda s: s.client.consumer([_TOPIC]), _first),
     "group": Kind(lambda s: s.client.consumer(_TOPIC, group="readers", auto_commit_s=5), _poll),
     "queue": Kind(lambda s: s.client.queue(_TOPIC, group="workers"), lambda it: it.open()),
     "table": Kind(lambda s: s.client.table("rows"), lambda it: it.get("key")),

@@ -67,7 +67,7 @@ def _members(cluster: LocalCluster, program: Path, scale: Scale) -> list[Figure]
         return _Run(float(printed), cpu_s(pids) - before_s)
 
     def in_python() -> _Run:
-        with client.group_consumer("t", uuid4().hex, auto_commit_s=None) as consumer:
+        with client.consumer("t", group=uuid4().hex, auto_commit_s=None) as consumer:
             next(consumer)
             began_s, before_s = time.perf_counter(), time.process_time()
             for _ in islice(consumer, count - 1):

@@ -17,7 +17,7 @@ from typing import Any
 import quorumlog
 
 
-def copy(consumer: quorumlog.GroupConsumer[Any], database: sqlite3.Connection) -> None:
+def copy(consumer: quorumlog.Consumer[Any], database: sqlite3.Connection) -> None:
     def write(records: list[quorumlog.ConsumedRecord[Any]]) -> None:
         rows = [(record.value["id"], record.value["cents"]) for record in records]
         try:

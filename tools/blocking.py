@@ -64,16 +64,6 @@ TWINS: Final = (
         "client.blocking.consumer.Consumer", "client.consuming.consumer.AsyncConsumer", "_consumer"
     ),
     Twin(
-        "client.blocking.consumer.MultiTopicConsumer",
-        "client.consuming.multi_topic.AsyncMultiTopicConsumer",
-        "_consumer",
-    ),
-    Twin(
-        "client.blocking.group_consumer.GroupConsumer",
-        "client.groups.consumer.AsyncGroupConsumer",
-        "_consumer",
-    ),
-    Twin(
         "client.blocking.group_consumer.GroupTransaction",
         "client.groups.consumer.AsyncGroupTransaction",
     ),
@@ -111,10 +101,7 @@ TWINS: Final = (
     Twin("coordination.transactions.Transaction", "coordination.transactions.AsyncTransaction"),
 )
 TRANSLATED: Final = (
-    Twin("client.blocking.consumer.Batches", "client.consuming.record_source.AsyncBatches"),
-    Twin(
-        "client.blocking.consumer.RecordSource", "client.consuming.record_source.AsyncRecordSource"
-    ),
+    Twin("client.blocking.consumer.Batches", "client.consuming.consumer.AsyncBatches"),
     Twin(
         "client.blocking.topic_store.TopicEventStore",
         "client.events.topic_store.AsyncTopicEventStore",
@@ -124,10 +111,6 @@ TRANSLATED: Final = (
     Twin("projections.runner.ProjectionRunner", "projections.aio.AsyncProjectionRunner"),
 )
 DOCSTRINGS_ONLY: Final = (
-    Twin(
-        "client.blocking.consumer.StandaloneSource",
-        "client.consuming.standalone.AsyncStandaloneSource",
-    ),
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
     Twin("replicated.replicated.Replicated", "replicated.machine.MachineGroup"),
@@ -135,10 +118,8 @@ DOCSTRINGS_ONLY: Final = (
 )
 """All their methods are written by hand, and only the docstrings are copied."""
 
-_READS: Final = ("__anext__", "batches", "next_batch", "getmany", "is_stopped")
 ITERATION: Final = {
-    "RecordSource": (*_READS, "_next_batch"),
-    "GroupConsumer": (*_READS, "__aiter__"),
+    "Consumer": ("__anext__", "batches", "next_batch", "_next_batch", "getmany", "is_stopped")
 }
 """The only methods that are translated for these copies. The function ``_seconds`` of their module
 checks timeouts: in the wrapper of ``checks_arguments``, a signal handler could drop a result."""
@@ -187,21 +168,20 @@ DIFFERENT: Final = {
     "AsyncLog.append",
     "AsyncLog.backup",
     "AsyncLog.close",
+    "Consumer.to_arrow",
+    "Consumer.work",
     "Election.run",
     "ProjectionRunner.catch_up",
     "ProjectionRunner.run",
     "ProjectionRunner.start",
     "ProjectionRunner.stop",
     "ProjectionRunner.wait_for",
-    "GroupConsumer.close",
     "Producer.abort",
     "Producer.produce",
     "Producer.send_many",
     "Producer.submit",
     "Queue.get",
     "Queue.work",
-    "RecordSource.to_arrow",
-    "RecordSource.work",
 }
 """Methods by hand that have their own docstring and parameters."""
 
@@ -353,12 +333,12 @@ def _forwarder(method: Method, inner: str, is_direct: bool) -> str:
             body = [f"return self.{inner}.{function.name}"]
         else:
             target = f"self.{inner}.{function.name}"
-            body = list(_body(function, target, method.module, is_direct))
+            body = list(_body(function, target, is_direct))
         lines += [*_docstring(original), *(f"        {line}" for line in body)]
     return "\n".join(lines)
 
 
-def _body(function: Function, target: str, module: str, is_direct: bool) -> Iterator[str]:
+def _body(function: Function, target: str, is_direct: bool) -> Iterator[str]:
     """Yield the statements of a forwarder to ``target``. The type of the result decides which."""
     result, arguments = _result(function), _arguments(function)
     call = f"{target}({arguments})"
@@ -370,18 +350,15 @@ def _body(function: Function, target: str, module: str, is_direct: bool) -> Iter
     elif names[0] == "AsyncGenerator":
         option = ", direct=True" if is_direct else ""
         yield f"return self._background.iterate({call}{option})"
-    elif wrapped := [name for name in names if name in _COPIES]:
+    elif wrapped := next((name for name in names if name in _COPIES), None):
         # An original with its result in quotes imports that class with the first call.
         if is_late := isinstance(function.returns, ast.Constant):
             yield 'check_running("this client")'
-        if len(wrapped) > 1:
-            yield f"make: Any = {target}  # no overload has all arguments"
-            call = f"make({arguments})"
         if isinstance(function, ast.AsyncFunctionDef):
             call = f"self._background.run({call})"
         yield f"made = {call}"
         again = f"partial(self.{function.name}, {arguments})"
-        yield from _wrapping(wrapped, module, again, is_late=is_late)
+        yield from _wrapping(wrapped, again, is_late=is_late)
     elif isinstance(function, ast.AsyncFunctionDef):
         run = "run_direct" if is_direct else "run"
         yield f"{returned}self._background.{run}({call})"
@@ -389,26 +366,22 @@ def _body(function: Function, target: str, module: str, is_direct: bool) -> Iter
         yield f"{returned}self._background.call({bound})"
 
 
-def _wrapping(classes: list[str], module: str, again: str, *, is_late: bool) -> Iterator[str]:
+def _wrapping(original: str, again: str, *, is_late: bool) -> Iterator[str]:
     """Yield statements that wrap the variable ``made`` in its class for threads, and return it.
 
     Args:
-        classes: the classes for asyncio that ``made`` can have.
+        original: the class of ``made``.
         again: an expression that repeats the call, for the child of a fork.
         is_late: import the class for threads in the method, and not at the top of the module.
     """
-    for name in classes:
-        copy = _NAMES[name]
-        if is_late:
-            yield f"from {_IMPORTS[copy]} import {copy}"
-        statement = f"return {copy}(made, self._background)"
-        if copy in HANDLES:
-            yield f"again = {again}"
-            statement = f"return self._background.register({copy}(made, self._background), again)"
-        if name != classes[-1]:
-            yield f"from {_origins(module)[name]} import {name}"
-            statement = f"if isinstance(made, {name}): {statement}"
-        yield statement
+    copy = _NAMES[original]
+    if is_late:
+        yield f"from {_IMPORTS[copy]} import {copy}"
+    if copy in HANDLES:
+        yield f"again = {again}"
+        yield f"return self._background.register({copy}(made, self._background), again)"
+    else:
+        yield f"return {copy}(made, self._background)"
 
 
 def _result(function: Function) -> str:
@@ -593,9 +566,7 @@ def _inherited(module: str, kind: ast.ClassDef) -> dict[str, Method]:
             found |= _methods(origin, name)
             for twin in (*TWINS, *TRANSLATED):
                 if _split(twin.copy) == (origin, name):  # it may get further methods in this run
-                    originals = _methods(*_split(twin.original))
-                    written = ITERATION.get(name, originals)
-                    found |= {each: originals[each] for each in written if each in originals}
+                    found |= _methods(*_split(twin.original))
     return found
 
 

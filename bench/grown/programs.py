@@ -76,8 +76,8 @@ class _Programs:
         def count_loss(partitions: object) -> None:
             self._losses["lost memberships"] += 1
 
-        with client.group_consumer(
-            JOBS, "readers", start="latest", on_lost=count_loss, auto_commit_s=5
+        with client.consumer(
+            JOBS, group="readers", start="latest", on_lost=count_loss, auto_commit_s=5
         ) as member:
             for _ in member:
                 member.commit()

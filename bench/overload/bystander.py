@@ -73,7 +73,7 @@ async def _hold_lock(client: AsyncClient, reports: Connection) -> None:
 async def _stay_in_group(client: AsyncClient, reports: Connection) -> None:
     while True:
         with suppress(QuorumlogError):
-            async with client.group_consumer(
+            async with client.consumer(
                 READ,
                 group="bystander",
                 ttl_s=_TTL_S,

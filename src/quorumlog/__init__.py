@@ -149,18 +149,17 @@ if TYPE_CHECKING:
     from quorumlog.client.admin.permissions import AsyncPermissions, Permissions
     from quorumlog.client.admin.quotas import ClientsInfo, ConnectedClient, QuotaInfo
     from quorumlog.client.blocking.client import Client
-    from quorumlog.client.blocking.consumer import Consumer, MultiTopicConsumer
-    from quorumlog.client.blocking.group_consumer import GroupConsumer, GroupTransaction
+    from quorumlog.client.blocking.consumer import Consumer
+    from quorumlog.client.blocking.group_consumer import GroupTransaction
     from quorumlog.client.blocking.producer import Producer, SubmittedRun
     from quorumlog.client.blocking.queue import Job, Queue
     from quorumlog.client.blocking.topic_store import TopicEventStore
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import AsyncConsumer
-    from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
     from quorumlog.client.events.topic_store import AsyncTopicEventStore
     from quorumlog.client.groups.admin import AsyncGroup, Group
-    from quorumlog.client.groups.consumer import AsyncGroupConsumer, AsyncGroupTransaction
+    from quorumlog.client.groups.consumer import AsyncGroupTransaction
     from quorumlog.client.groups.jobs import AsyncJob, Reject
     from quorumlog.client.groups.models import (
         DeadLetter,
@@ -256,12 +255,10 @@ __all__ = [
     "AsyncConsumer",
     "AsyncEventStore",
     "AsyncGroup",
-    "AsyncGroupConsumer",
     "AsyncGroupTransaction",
     "AsyncJob",
     "AsyncLog",
     "AsyncLogRead",
-    "AsyncMultiTopicConsumer",
     "AsyncPermissions",
     "AsyncProducer",
     "AsyncQueue",
@@ -307,7 +304,6 @@ __all__ = [
     "ForeignReadModel",
     "GossipMemberInfo",
     "Group",
-    "GroupConsumer",
     "GroupInfo",
     "GroupMember",
     "GroupPartition",
@@ -340,7 +336,6 @@ __all__ = [
     "MachineGroup",
     "MaintenanceReport",
     "MoveInfo",
-    "MultiTopicConsumer",
     "Node",
     "NodeBackup",
     "NodeConfig",
@@ -463,12 +458,10 @@ _LAZY = {
     "AsyncConsumer": "quorumlog.client.consuming.consumer",
     "AsyncEventStore": "quorumlog.eventstore.aio",
     "AsyncGroup": "quorumlog.client.groups.admin",
-    "AsyncGroupConsumer": "quorumlog.client.groups.consumer",
     "AsyncGroupTransaction": "quorumlog.client.groups.consumer",
     "AsyncJob": "quorumlog.client.groups.jobs",
     "AsyncLog": "quorumlog.embedded.aio",
     "AsyncLogRead": "quorumlog.embedded.log_read",
-    "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic",
     "AsyncPermissions": "quorumlog.client.admin.permissions",
     "AsyncProducer": "quorumlog.client.producing.producer",
     "AsyncQueue": "quorumlog.client.groups.queue",
@@ -498,7 +491,6 @@ _LAZY = {
     "Flaw": "quorumlog.log.inspection.damage",
     "GossipMemberInfo": "quorumlog.client.admin.models",
     "Group": "quorumlog.client.groups.admin",
-    "GroupConsumer": "quorumlog.client.blocking.group_consumer",
     "GroupInfo": "quorumlog.client.groups.models",
     "GroupMember": "quorumlog.client.groups.models",
     "GroupPartition": "quorumlog.client.groups.models",
@@ -517,7 +509,6 @@ _LAZY = {
     "MachineGroup": "quorumlog.replicated.machine",
     "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
     "MoveInfo": "quorumlog.client.admin.models",
-    "MultiTopicConsumer": "quorumlog.client.blocking.consumer",
     "Node": "quorumlog.server.node.node",
     "NodeBackup": "quorumlog.backups.copying",
     "NodeConfig": "quorumlog.server.node.config",

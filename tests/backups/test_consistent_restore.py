@@ -61,11 +61,11 @@ async def position_of(client: AsyncClient, group: str) -> int:
 async def work(client: AsyncClient, *values: bytes) -> None:
     """Append ``values``, and let every kind of program process them."""
     await append(client, "inputs", *values)
-    async with client.group_consumer("inputs", "copiers", auto_commit_s=None) as consumer:
+    async with client.consumer("inputs", group="copiers", auto_commit_s=None) as consumer:
         for _ in values:
             async with consumer.transaction() as outputs:
                 outputs.append("copies", (await anext(consumer)).value)
-    async with client.group_consumer("inputs", "readers", auto_commit_s=None) as consumer:
+    async with client.consumer("inputs", group="readers", auto_commit_s=None) as consumer:
         for _ in values:
             record = await anext(consumer)
             await append(client, "plain", record.value or b"")
@@ -307,7 +307,7 @@ async def test_old_backups_of_other_replicas_do_not_discredit_an_idle_partition(
         await asyncio.to_thread(back_up_node, old / "node", old / "early")
         await append(client, "inputs", b"a")
         async with (
-            client.group_consumer("inputs", "copiers", auto_commit_s=None) as consumer,
+            client.consumer("inputs", group="copiers", auto_commit_s=None) as consumer,
             consumer.transaction() as outputs,
         ):
             outputs.append("copies", (await anext(consumer)).value)
@@ -391,7 +391,7 @@ def test_groups_begin_again_in_a_partition_that_is_missing(backups: Path, tmp_pa
 
 async def commit_before_compaction(client: AsyncClient, offset: int) -> None:
     table = "quorumlog-group.g"
-    async with client.group_consumer("inputs", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("inputs", group="g", auto_commit_s=None) as consumer:
         await anext(consumer)
         await consumer.commit()
     if offset > 1:
@@ -412,7 +412,7 @@ async def commit_first_checkpoint(client: AsyncClient, offset: int) -> None:
 
 
 async def commit_before_a_transaction(client: AsyncClient, offset: int) -> None:
-    async with client.group_consumer("inputs", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("inputs", group="g", auto_commit_s=None) as consumer:
         await anext(consumer)
         await consumer.commit()
     await client.table("quorumlog-group.g").transaction().append("other", b"").commit()

@@ -100,13 +100,13 @@ async def test_a_restored_group_does_not_wait_for_the_members_of_the_lost_cluste
     async with client_of(tmp_path / "old") as client:
         await client.create_topic("t")
         await client.append_at("t", 0, 0, [b"first"])
-        async with client.group_consumer("t", "g", ttl_s=1000, auto_commit_s=None) as member:
+        async with client.consumer("t", group="g", ttl_s=1000, auto_commit_s=None) as member:
             await anext(member)
             back_up_node(tmp_path / "old", tmp_path / "backup")
     restore_node([tmp_path / "backup"], tmp_path / "new")
     async with (
         client_of(tmp_path / "new") as client,
-        client.group_consumer("t", "g", auto_commit_s=5) as member,
+        client.consumer("t", group="g", auto_commit_s=5) as member,
     ):
         assert [record.value for record in await member.getmany(timeout_s=20)] == [b"first"]
 

@@ -48,7 +48,7 @@ def test_a_reset_shows_its_effect_and_changes_nothing_until_it_is_confirmed(cons
 
 
 def test_a_group_that_retention_has_passed_is_marked_until_its_reset(console, client, name):
-    with client.group_consumer(name, "passed", auto_commit_s=5) as consumer:
+    with client.consumer(name, group="passed", auto_commit_s=5) as consumer:
         next(consumer)
         consumer.commit()
     client.delete_before(name, 0, 3)

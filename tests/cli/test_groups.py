@@ -313,8 +313,8 @@ def test_consume_does_not_hide_that_all_unread_records_were_deleted(cli: Cli, cl
 
 def test_a_group_is_reset_and_deleted_only_without_members(cli: Cli, client: Client) -> None:
     fill(client, "c", [b"1", b"2"], [b"3", b"4"])
-    with client.group_consumer(
-        "c", "moved", start="latest", instance="one", auto_commit_s=5
+    with client.consumer(
+        "c", group="moved", start="latest", instance="one", auto_commit_s=5
     ) as consumer:
         wait_for("the assignment", lambda: consumer.getmany() or consumer.assignment)
         assert rows(cli("group describe moved"))[-1][2:] == ["c", "one"]

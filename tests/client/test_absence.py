@@ -76,7 +76,7 @@ async def test_new_groups_start_with_half_of_the_nodes(cluster, client):
     with pytest.raises(UnknownTopic):
         await client.offset("missing", 0, "latest")
     async with (
-        client.group_consumer("t", "g", auto_commit_s=5) as member,
+        client.consumer("t", group="g", auto_commit_s=5) as member,
         client.queue("t", "q") as queue,
     ):
         assert (await anext(member)).offset == (await queue.get()).record.offset == 0
@@ -93,7 +93,7 @@ async def test_most_nodes_confirm_nothing_without_most_voters(cluster, client):
     async with new_client(cluster, "other") as other:
         with pytest.raises(Unavailable, match="majority of the metadata's voters"):
             await other.offset("new", 0, "latest")
-        await other.group_consumer("led", "g").open()  # which needs no absence
+        await other.consumer("led", group="g").open()  # which needs no absence
 
 
 @simulated

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
+from quorumlog.client.consuming.standalone_topic import LAYOUT_CHECK_S
 from quorumlog.client.producing.partitioner import partition_of_key
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.errors import OffsetOutOfRange
@@ -138,7 +138,7 @@ async def test_a_following_consumer_reads_added_partitions_from_their_first_reco
             values = [record.value for record in read if record.partition == partition]
             assert values == [b"%d" % number for number in range(partition, 30, 3)]
         assert consumer.partitions == (0, 1, 2)
-        assert await consumer.commit() == {0: 10, 1: 10, 2: 10}
+        assert await consumer.commit() == {("t", 0): 10, ("t", 1): 10, ("t", 2): 10}
         for _ in range(10):
             assert (await anext(narrow)).partition == 0
         assert narrow.partitions == (0,)
@@ -195,19 +195,20 @@ async def test_a_running_consumer_notices_a_loss_in_an_added_partition() -> None
         client_of(cluster) as other,
         client.consumer("t", checkpoint="c", auto_commit_s=None) as consumer,
     ):
-        find_offsets = consumer._first_offsets
+        topic = consumer._mode._topics["t"]
+        find_offsets = topic._first_offsets
 
         async def find_late(starts: Any) -> dict[int, int]:
             await is_trimmed.wait()
             return await find_offsets(starts)
 
-        consumer._first_offsets = find_late  # type: ignore[method-assign]
+        topic._first_offsets = find_late  # type: ignore[method-assign]
         cluster.add_partitions("t", 2)
         await other.append_at("t", 1, 0, [b""] * 3)
         await other.delete_before("t", 1, 2)
         is_trimmed.set()
         with pytest.raises(OffsetOutOfRange, match="partition 1 of 't': offset 0 "):
             await anext(consumer)
-        assert await consumer.commit() == {0: 0, 1: 0}
+        assert await consumer.commit() == {("t", 0): 0, ("t", 1): 0}
         await consumer.seek(1, "earliest")
         assert (await anext(consumer)).offset == 2

@@ -18,6 +18,7 @@ from support.virtual_time import run, simulated
 
 VALID: dict[Any, Any] = {
     str: "t",
+    str | Sequence[str]: "t",
     bytes: b"k",
     int: 1,
     Start: "earliest",
@@ -68,13 +69,13 @@ async def test_an_argument_of_a_wrong_type_is_a_typed_error(method: Callable[...
         lambda client: anext(client.read_key("t", b"k", 1 << 63)),
         lambda client: client.fetch("t", 0, 0, max_wait_s=-1),
         lambda client: client.fetch("t", 0, 0, max_wait_s=float("nan")),
-        lambda client: client.consumer(["t", "u"]).open(),
+        lambda client: client.consumer(["t", 1]).open(),
         lambda client: client.consumer("t", partitions=0).open(),
         lambda client: client.consumer("t", partitions="0").open(),
         lambda client: client.consumer("t", start={"0": 5}).open(),
         lambda client: client.consumer("t").seek("0", 0),
         lambda client: client.consumer("t").next_batch("soon"),
-        lambda client: client.consumer("t", checkpoint="c").commit_positions([0]),
+        lambda client: client.consumer("t", checkpoint="c").commit([0]),
         lambda client: client.producer("t").send(b"value", partition="0"),
         lambda client: client.producer("t").send("value"),
         lambda client: client.producer("t").send(b"value", key=7),

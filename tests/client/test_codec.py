@@ -99,7 +99,7 @@ async def test_iterating_continues_after_a_value_that_cannot_be_decoded() -> Non
                 except UndecodableValue as error:
                     values += [error.record.value, consumer.position(0)]
             assert values == [0, b"{", 2, 2, b"", 4, 4]
-            assert await consumer.commit() == {0: 5}
+            assert await consumer.commit() == {("t", 0): 5}
         async with client.consumer("t", codec=JSON, follow=False) as consumer:
             batch = await consumer.next_batch()
             assert batch is not None

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog.api.reading.tail_stream import TailStream
-from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.standalone_topic import StandaloneTopic
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.member import Member
@@ -19,11 +19,9 @@ from support.group_members import fill, send
 PARTITIONS = 16
 CONSUMERS = {
     "standalone": lambda client: client.consumer("in"),
-    "topics": lambda client: client.multi_topic_consumer(["in*"]),
+    "topics": lambda client: client.consumer(["in*"]),
     "group": lambda client: client.consumer("in", group="g", auto_commit_s=5),
-    "group of topics": lambda client: client.multi_topic_consumer(
-        ["in*"], group="g", auto_commit_s=5
-    ),
+    "group of topics": lambda client: client.consumer(["in*"], group="g", auto_commit_s=5),
     "queue": lambda client: client.queue("in", "g"),
 }
 
@@ -72,7 +70,7 @@ async def assert_raises_the_bug(consumer, logged):
     ("kind", "owner", "name"),
     [
         ("standalone", PartitionReader, "_catch_up"),
-        ("standalone", AsyncConsumer, "_watch_topic"),
+        ("standalone", StandaloneTopic, "_watch_topic"),
         ("topics", PartitionReader, "_catch_up"),
         ("topics", TopicFinder, "watch"),
         ("group", PartitionReader, "_catch_up"),
@@ -97,7 +95,7 @@ async def test_a_consumer_raises_if_a_bug_keeps_it_from_a_new_partition(
 ):
     await client.create_topic("in")
     async with client.consumer("in") as consumer:
-        logged = break_function(monkeypatch, AsyncConsumer, "_first_offsets")
+        logged = break_function(monkeypatch, StandaloneTopic, "_first_offsets")
         await client.alter_topic("in", partitions=2)
         await assert_raises_the_bug(consumer, logged)
 

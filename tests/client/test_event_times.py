@@ -57,7 +57,7 @@ def test_conditional_keyed_and_deduplicated_appends(client):
 def test_outputs_of_transactions_and_groups(client):
     client.create_topic("out")
     client.table("table").transaction().append("t", b"", timestamp=JULY).commit()
-    with client.group_consumer("t", "g", auto_commit_s=None) as consumer:
+    with client.consumer("t", group="g", auto_commit_s=None) as consumer:
         record = next(consumer)
         with consumer.transaction() as outputs:
             outputs.append("out", record.value, timestamp=record.event_time)

@@ -60,8 +60,13 @@ def test_a_method_that_needs_an_event_loop_is_not_translated(generate_with):
 
 
 def test_a_change_of_the_iteration_reaches_the_synchronous_consumer(generate_with):
-    modules = "quorumlog.client.consuming.record_source", "quorumlog.client.blocking.consumer"
+    modules = "quorumlog.client.consuming.consumer", "quorumlog.client.blocking.consumer"
     translated = """    def __next__(self) -> ConsumedRecord[V]:
+        member = self._member
+        if member is not None:
+            now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
+            if now_s() >= member.step_at_s:
+                self._cursor.clear()
         while (record := self._cursor.take_one()) is None:
             if not self._wait(None):
                 raise StopIteration

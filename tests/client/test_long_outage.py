@@ -107,8 +107,8 @@ def test_a_lease_is_lost_while_an_election_and_a_worker_continue():
 
 CONSUMERS = {
     "consumer": lambda client: client.consumer("t"),
-    "prefix": lambda client: client.multi_topic_consumer(["t*"]),
-    "group": lambda client: client.group_consumer("t", "g", auto_commit_s=5),
+    "prefix": lambda client: client.consumer(["t*"]),
+    "group": lambda client: client.consumer("t", group="g", auto_commit_s=5),
     "queue": lambda client: client.queue("t", "q"),
 }
 READERS = CONSUMERS | {
@@ -148,7 +148,7 @@ async def test_a_member_continues_after_an_outage_of_only_its_partition(cluster,
         seen.append(record.value)
         stop.set()
 
-    async with client.group_consumer("single", "g", retry_timeout_s=3) as member:
+    async with client.consumer("single", group="g", retry_timeout_s=3) as member:
         cluster.crash(cluster.nodes["n3"])
         with pytest.raises(Unavailable):
             await member.work(handle)
@@ -173,7 +173,7 @@ def test_a_producer_reports_its_records_and_continues():
 
 def test_a_prefix_finds_topics_afterwards():
     async def test(cluster, client):
-        async with client.multi_topic_consumer(["new*"]) as consumer:
+        async with client.consumer(["new*"]) as consumer:
             async with outage(cluster):
                 pass
             await client.create_topic("new")

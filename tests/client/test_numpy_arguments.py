@@ -102,7 +102,7 @@ def _consumers(client: Any, name: str) -> None:
         assert _values(consumer.getmany(LONG_S, max_records=1)) == [b"e"]
         with pytest.raises(TimeoutError):
             consumer.next_batch(SHORT_S)
-    with client.multi_topic_consumer(
+    with client.consumer(
         [name],
         start=PAST,
         end=FUTURE,
@@ -117,7 +117,8 @@ def _consumers(client: Any, name: str) -> None:
         consumer.resume(name, 0)
         assert consumer.position(name, 0) == 4
         assert _values(consumer.getmany(LONG_S)) == [b"e"]
-        assert consumer.next_batch(LONG_S) is None
+        with pytest.raises(quorumlog.Closed):
+            consumer.next_batch(LONG_S)
 
 
 def _keys(client: Any, name: str) -> None:
@@ -145,7 +146,7 @@ def _groups(client: Any, name: str) -> None:
     with client.producer(name + "-each") as producer:
         for _ in range(2):  # the second call knows the topic, and takes another path
             producer.produce(b"a", lambda _: None, partition=0, timestamp=PAST)
-    with client.group_consumer([name], name + "-g", start=PAST, auto_commit_s=None) as consumer:
+    with client.consumer([name], group=name + "-g", start=PAST, auto_commit_s=None) as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"a", b"b"]
         consumer.pause(name, 0)
         consumer.seek(name, 0, 1)
@@ -155,11 +156,11 @@ def _groups(client: Any, name: str) -> None:
         consumer.transaction().append(name, b"c", partition=0, timestamp=PAST).put_in(
             client.table(name + "-table"), "k", b"v", ttl_s=LONG_S
         )
-    with client.group_consumer(
-        [name], name + "-i", start=1, instance="i", auto_commit_s=5
+    with client.consumer(
+        [name], group=name + "-i", start=1, instance="i", auto_commit_s=5
     ) as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"b"]
-    with client.multi_topic_consumer([name], group=name + "-m", auto_commit_s=LONG_S) as consumer:
+    with client.consumer([name], group=name + "-m", auto_commit_s=LONG_S) as consumer:
         assert len(consumer.getmany(LONG_S, max_records=1)) == 1
     with client.queue(name, name + "-q", start=PAST) as queue:
         queue.get(LONG_S).retry_later(delay_s=0.0)
@@ -508,7 +509,7 @@ CopiedLog Finding GroupInfo GroupMember GroupPartition Identity LeftOut Maintena
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
 OpenTransactionInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-MultiTopicConsumer SubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
+Consumer SubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
 ConnectedClient QuotaInfo RatesInfo LoadedQuery StuckRecord"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = "EncodedRecords.add Group.propose Group.read KeyRing.random_bytes Resolver.addresses"

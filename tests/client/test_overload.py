@@ -166,7 +166,7 @@ async def test_a_node_that_refuses_all_work_keeps_locks_and_members(cluster, cli
     table, store = await table_of(client), client.event_store("e")
     append = partial(store.append, "s", NewEvent(1, "E"))
     await append()
-    async with table.lock("l", ttl_s=1), client.group_consumer("in", "g", ttl_s=1):
+    async with table.lock("l", ttl_s=1), client.consumer("in", group="g", ttl_s=1):
         await asyncio.sleep(1)
         before = await client.group("g").describe()
         stop_admitting(monkeypatch)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
+from quorumlog.client.consuming.standalone_topic import LAYOUT_CHECK_S
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
@@ -112,7 +112,7 @@ async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -
             "t", checkpoint="billing", follow=False, auto_commit_s=None
         ) as consumer:
             assert (await anext(consumer)).value == b"new 0"
-            assert await consumer.commit() == {0: 1, 1: 0}
+            assert await consumer.commit() == {("t", 0): 1, ("t", 1): 0}
 
 
 @simulated
@@ -132,7 +132,7 @@ async def test_a_consumer_that_opens_during_a_recreation_commits_in_the_new_topi
         await opening
         for _ in range(3):
             await anext(consumer)
-        assert await consumer.commit() == {0: 3}
+        assert await consumer.commit() == {("t", 0): 3}
         assert await client.checkpoints("t") == {"billing": {0: 3}}
 
 

@@ -10,7 +10,7 @@ from support.coordinators import new_client, on_nodes
 from support.group_members import fill
 
 READERS = {
-    "group": lambda client: client.group_consumer("in", "g", ttl_s=100, auto_commit_s=5),
+    "group": lambda client: client.consumer("in", group="g", ttl_s=100, auto_commit_s=5),
     "checkpoint": lambda client: client.consumer("in", checkpoint="c", auto_commit_s=5),
     "queue": lambda client: client.queue("in", "q", ttl_s=100),
 }

@@ -111,7 +111,7 @@ def test_an_interrupted_call_loses_no_batch_and_commit_skips_none(
     read: dict[int, list[int]] = {0: [], 1: []}
     while True:
         committed = consumer.commit()
-        assert all(offset == len(read[partition]) for partition, offset in committed.items())
+        assert all(offset == len(read[at.partition]) for at, offset in committed.items())
         assert all(consumer.position(partition) == len(read[partition]) for partition in read)
         with monkeypatch.context() as interrupted:
             interrupted.setattr(client._background, "run", run_and_interrupt)
@@ -119,13 +119,12 @@ def test_an_interrupted_call_loses_no_batch_and_commit_skips_none(
                 if calls % 2:
                     record = next(consumer)
                     read[record.partition].append(record.offset)
-                elif (batch := consumer.next_batch()) is not None:
-                    read[batch.partition] += range(batch.start, batch.next_offset)
                 else:
-                    break
+                    batch = consumer.next_batch()
+                    read[batch.partition] += range(batch.start, batch.next_offset)
             except _Late:
                 pass
-            except StopIteration:
+            except (StopIteration, Closed):
                 break
     assert read == {0: list(range(60)), 1: list(range(60))}
 

@@ -29,7 +29,7 @@ def test_a_str_is_the_same_key_as_its_utf8_in_all_calls(client):
 def test_waiting_in_vain_raises_timed_out(client):
     with client.queue("t", "q") as queue, pytest.raises(TimedOut):
         queue.get(0)
-    for consumer in client.consumer("t"), client.group_consumer("t", "g", auto_commit_s=None):
+    for consumer in client.consumer("t"), client.consumer("t", group="g", auto_commit_s=None):
         with consumer:
             assert consumer.getmany() == []
             with pytest.raises(TimedOut):

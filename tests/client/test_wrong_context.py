@@ -92,7 +92,7 @@ def test_a_second_thread_cannot_iterate_the_same_consumer() -> None:
         consumer = client.consumer("t")
         consumer.open()
         first = pool.submit(next, consumer)
-        wait_for("the first thread", lambda: consumer._waiting_thread is not None)
+        wait_for("the first thread", lambda: consumer._calls._waiting_thread is not None)
         with pytest.raises(WrongContext, match="another thread"):
             next(consumer)
         with client.producer("t") as producer:

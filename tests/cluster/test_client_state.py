@@ -20,7 +20,7 @@ def test_client_state_survives_if_the_leader_or_all_nodes_are_killed(
         ) as consumer:
             for _ in range(4):
                 next(consumer)
-            assert consumer.commit() == {0: 4}
+            assert consumer.commit() == {("orders", 0): 4}
         assert client.fence("orders", 0, 2) == 2
 
         killed = cluster.leader_of("orders")

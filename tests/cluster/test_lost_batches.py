@@ -273,7 +273,7 @@ def test_all_readers_of_a_single_replica_pass_the_gap(single, tmp_path):
         problem_with(servers, "Corruption", "a has given up the record at offset 4 of t/0")
         del values[4]
         assert read_all(servers, "t") == values
-        with client.group_consumer("t", "group", follow=False, auto_commit_s=5) as member:
+        with client.consumer("t", group="group", follow=False, auto_commit_s=5) as member:
             assert [record.value for record in member] == values
         with client.queue("t", "queue") as queue:
             assert sorted(queue.get(timeout_s=30).value for _ in values) == values
@@ -333,7 +333,7 @@ def test_a_group_reads_again_what_its_lost_commit_has_covered(single):
     servers = [single.listen]
     with Client(*servers) as client:
         values = fill(client, "t")
-        with client.group_consumer("t", "readers", follow=False, auto_commit_s=5) as member:
+        with client.consumer("t", group="readers", follow=False, auto_commit_s=5) as member:
             assert [record.value for record in member] == values
     [segment] = single.data.glob("groups/2/*.log")
     forget_batches([single])
@@ -344,7 +344,7 @@ def test_a_group_reads_again_what_its_lost_commit_has_covered(single):
     follow(servers, outcome.splitlines()[-1])
     with (
         Client(*servers) as client,
-        client.group_consumer("t", "readers", follow=False, auto_commit_s=5) as member,
+        client.consumer("t", group="readers", follow=False, auto_commit_s=5) as member,
     ):
         assert [record.value for record in member] == values
 

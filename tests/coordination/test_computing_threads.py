@@ -29,7 +29,7 @@ for _ in range(MANY_THREADS):
 client = Client(sys.argv[1])
 lock = client.lock("held", ttl_s=4).acquire()
 leadership = client.election("led", ttl_s=4).campaign()
-consumer = client.group_consumer("in", "readers", ttl_s=4, auto_commit_s=None)
+consumer = client.consumer("in", group="readers", ttl_s=4, auto_commit_s=None)
 next(consumer)
 job = client.queue("in", "workers", ttl_s=4).get()
 client._background.run(client._client._table_calls.renewer.prepare(0))

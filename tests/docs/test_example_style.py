@@ -21,7 +21,7 @@ PUBLIC = {
 }
 """As docs/reference/python-api.md says."""
 
-CONSUMERS = {"consumer", "multi_topic_consumer", "group_consumer"}
+CONSUMERS = {"consumer", "group_consumer"}
 READS = {"batches", "getmany", "next_batch"}
 ITERATIONS = {"aiter", "anext", "enumerate", "islice", "iter", "list", "next", "sorted", "zip"}
 NAMED_TUPLES = {"_asdict", "_fields", "_make", "_replace"}
@@ -114,7 +114,7 @@ def test_the_examples_use_public_names_and_recommended_ways():
         ("quorumlog.client.Client()", "is not public"),
         ("client._nodes", "is private"),
         ("with client.consumer('a', group='g') as c:\n for _ in c: ...", "use `work`"),
-        ("c = client.group_consumer('a', 'g')\nc.getmany()", "use `work`"),
+        ("c = store.group_consumer('g')\nc.getmany()", "use `work`"),
         ("next(client.consumer('a', checkpoint='c'))", "use `work`"),
         ("consumer.commit()", "finished records"),
     ],

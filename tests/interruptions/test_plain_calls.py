@@ -206,8 +206,7 @@ def test_a_signal_handler_can_close_the_client_that_it_has_interrupted(address):
 
 
 def test_each_call_has_a_sweep():
-    in_other_files = """close consumer election event_store group group_consumer lock
-        multi_topic_consumer producer queue semaphore table"""
+    in_other_files = "close consumer election event_store group lock producer queue semaphore table"
     # Like `create_topic`, these keep no state in the client.
     administration = """add_voter alter_cluster alter_topic assign_replicas backup can_i can_stop
         cluster_status delete_quota delete_topic drain_node list_clients list_groups list_quotas

@@ -50,13 +50,13 @@ def checkpoint(client, auto_commit_s=5, **options):
 
 
 def several(client, auto_commit_s=5, **options):
-    return client.multi_topic_consumer(
+    return client.consumer(
         ["in"], checkpoint="c", follow=False, auto_commit_s=auto_commit_s, **options
     )
 
 
 def group(client, auto_commit_s=5, **options):
-    return client.group_consumer("in", "g", follow=False, auto_commit_s=auto_commit_s, **options)
+    return client.consumer("in", group="g", follow=False, auto_commit_s=auto_commit_s, **options)
 
 
 def begin_again(client, kind):

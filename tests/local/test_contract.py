@@ -128,7 +128,7 @@ def test_a_checkpoint_continues(client, name):
 def test_a_group_continues(client, name):
     fill(client, name, [b"a", b"b"])
     for value in (b"a", b"b"):
-        with client.group_consumer(name, name, auto_commit_s=None) as member:
+        with client.consumer(name, group=name, auto_commit_s=None) as member:
             assert [each.value for each in member.getmany(timeout_s=30, max_records=1)] == [value]
             member.commit()
 

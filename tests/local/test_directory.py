@@ -118,7 +118,7 @@ def test_settings_are_read_from_the_directory(tmp_path):
 @pytest.mark.slow
 async def test_a_directory_becomes_a_node_and_stays_one_once_another_has_joined(tmp_path):
     async def next_record(client):
-        async with client.group_consumer("t", "g", auto_commit_s=None) as member:
+        async with client.consumer("t", group="g", auto_commit_s=None) as member:
             record = await anext(member)
             await member.commit()
             return record.value

@@ -54,7 +54,7 @@ def use_every_handle(client):
     client.producer("t").send(b"")
     client.consumer("t").next_batch()
     client.queue("t", "workers").get().accept()
-    client.group_consumer("t", "readers", auto_commit_s=5).next_batch()
+    client.consumer("t", group="readers", auto_commit_s=5).next_batch()
     with client.lock("l"):
         pass
 

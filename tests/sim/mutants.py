@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorumlog._base.runtime.logger import Logger
 from quorumlog._base.runtime.tasks import shielded
-from quorumlog.client.consuming.consumer import AsyncConsumer
+from quorumlog.client.consuming.standalone_topic import StandaloneTopic
 from quorumlog.client.producing.placement import Placement
 from quorumlog.client.routing.routes import Routes
 from quorumlog.errors import WrongExpectedOffset
@@ -367,7 +367,7 @@ def _partitions_not_updated(update: Any) -> Any:
 
 
 def _added_partitions_not_read(update: Any) -> Any:
-    def mutant(self: AsyncConsumer, partition_count: int) -> None:
+    def mutant(self: StandaloneTopic, partition_count: int) -> None:
         """A consumer reads only the partitions that existed when it was opened."""
 
     return mutant
@@ -485,7 +485,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "added partitions not read",
-        AsyncConsumer,
+        StandaloneTopic,
         "_update_partition_count",
         _added_partitions_not_read,
         10,

@@ -65,7 +65,7 @@ async def jobs(client):
 
 
 async def commits(client):
-    member = client.group_consumer("in", "g", ttl_s=TTL_S, auto_commit_s=5)
+    member = client.consumer("in", group="g", ttl_s=TTL_S, auto_commit_s=5)
     async for _ in entered(member):
         yield await member.commit()
 
@@ -246,7 +246,7 @@ def test_a_slow_leader_keeps_its_calls_its_groups_and_its_locks(monkeypatch):
         await respond(session, response)
 
     async def test(cluster, client):
-        member, producer = client.group_consumer("t", "g", auto_commit_s=5), client.producer("t")
+        member, producer = client.consumer("t", group="g", auto_commit_s=5), client.producer("t")
         async with member, producer, client.lock("l") as held:
             await producer.send(b"v")
             await anext(member)

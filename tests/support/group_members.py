@@ -83,7 +83,7 @@ class Reader:
         self.seen: list[tuple[str, int, int]] = []
         callbacks = {f"on_{kind}": self._note(kind) for kind in ("assigned", "revoked", "lost")}
         options = {"auto_commit_s": 5} | options
-        self.consumer = client.group_consumer(topics, "g", **callbacks | options)
+        self.consumer = client.consumer(topics, group="g", **callbacks | options)
 
     def _note(self, kind: str) -> Any:
         return lambda places: self.events.append((kind, [each.partition for each in places]))

@@ -31,14 +31,14 @@ async def run(client, handler=None, topics="in", group="g", dead="dead", **optio
         if handler is not None:
             await handler(record)
 
-    async with client.group_consumer(topics, group, follow=False) as consumer:
+    async with client.consumer(topics, group=group, follow=False) as consumer:
         await consumer.work(handle, dead_letter_topic=dead, **options)
     return got
 
 
 @asynccontextmanager
 async def working(client, handler, dead="dead", **options):
-    async with client.group_consumer("in", "g", auto_commit_s=0.2) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=0.2) as consumer:
         task = asyncio.create_task(consumer.work(handler, dead_letter_topic=dead, **options))
         try:
             yield consumer

@@ -171,8 +171,8 @@ class Service:
     def _run_native(self, instance, is_stopped):
         callbacks = {f"on_{what}": self._callback(instance, what) for what in _REBALANCES}
         options = {"start": instance.settings["auto.offset.reset"], "ttl_s": WAIT_S, **callbacks}
-        with self.client.group_consumer(
-            instance.topics, self.name, auto_commit_s=5, **options
+        with self.client.consumer(
+            instance.topics, group=self.name, auto_commit_s=5, **options
         ) as consumer:
             while not is_stopped():
                 for it in consumer.getmany(_POLL_S):

@@ -34,7 +34,7 @@ RECORDS = [of_span(1), of_span(2), of_span(1), RecordData(b"1")]
 
 CONSUMERS = {
     "plain": lambda client, topic: client.consumer(topic),
-    "topics": lambda client, topic: client.multi_topic_consumer([topic]),
+    "topics": lambda client, topic: client.consumer([topic]),
     "group": lambda client, topic: client.consumer(topic, group=topic, auto_commit_s=5),
 }
 

@@ -217,7 +217,7 @@ def test_each_output_of_a_group_continues_the_trace_of_its_input(spans, client, 
     with client.producer(topic) as producer:
         producer.send(b"1")
         producer.send(b"2")
-    consumer = client.group_consumer(topic, topic, auto_commit_s=None)
+    consumer = client.consumer(topic, group=topic, auto_commit_s=None)
     with consumer, consumer.transaction(records := [next(consumer), next(consumer)]) as transaction:
         for record in records:
             with tracing.process(record):
@@ -232,9 +232,9 @@ def test_each_output_of_a_group_continues_the_trace_of_its_input(spans, client, 
 
 async def test_a_lost_assignment_is_an_error_of_the_outputs(spans, async_client, topic):
     await async_client.append_keyed(topic, [b"v"])
-    async with async_client.group_consumer(topic, topic, auto_commit_s=None) as consumer:
+    async with async_client.consumer(topic, group=topic, auto_commit_s=None) as consumer:
         transaction = consumer.transaction().append("out", (await anext(consumer)).value)
-        consumer.member.leave("a test")
+        consumer._member.leave("a test")
         with pytest.raises(AssignmentLost):
             await transaction.commit()
     assert error_of(spans.one("send out")) == "quorumlog.errors.AssignmentLost"

@@ -95,7 +95,7 @@ def write_groups(client):
     with client.producer("orders") as producer:
         for value in (b"tea", b"rice", b"salt"):
             producer.send(value)
-    with client.group_consumer(["orders"], "billing", auto_commit_s=None) as consumer:
+    with client.consumer("orders", group="billing", auto_commit_s=None) as consumer:
         next(consumer)
         consumer.commit()
 

@@ -17,7 +17,7 @@ def lock(client):
 
 
 def read_in_group(client):
-    with client.group_consumer(["orders"], "billing", auto_commit_s=5) as consumer:
+    with client.consumer(["orders"], group="billing", auto_commit_s=5) as consumer:
         assert next(consumer).value == b"tea"
         consumer.commit()
 

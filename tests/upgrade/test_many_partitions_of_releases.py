@@ -41,7 +41,8 @@ with Client(sys.argv[1]) as client:
             producer.send_many(backlog, partition=partition)
     kinds = {"follow": False}, {"prefetch_bytes": 2**20}
     consumers = [client.consumer("t", start="earliest", **each) for each in kinds]
-    consumers.append(client.group_consumer("t", "g", auto_commit_s=5))
+    join = getattr(client, "group_consumer", client.consumer)  # before 0.9
+    consumers.append(join("t", group="g", auto_commit_s=5))
     for consumer in consumers:
         found = [[] for _ in range(PARTITIONS)]
         with consumer:

@@ -101,7 +101,7 @@ def test_a_node_of_release_0_1_is_left_as_it_was(tmp_path, capsys):
         calls = [
             ("`table`", lambda: entered(client.lock("l"))),
             ("`table`", lambda: client.table("t").put("k", b"")),
-            ("`table`", lambda: entered(client.group_consumer(["plain"], "g"))),
+            ("`table`", lambda: entered(client.consumer(["plain"], group="g"))),
             ("`table`", lambda: client.append_once("plain", {"id": b""}, window_s=60)),
             ("`key_index`", lambda: client.event_store("s").append("a", NewEvent(1, "e"))),
             ("`key_index`", lambda: client.alter_topic("plain", config={"key_index": True})),
@@ -182,7 +182,7 @@ def test_filters_work_with_release_0_2_which_opens_a_directory_with_time_indexes
 def test_a_node_of_release_0_2_serves_a_group_with_a_prefix(tmp_path, monkeypatch):
     monkeypatch.setattr(topic_finder, "SEARCH_S", 0.1)
     with running(tmp_path, RELEASE_0_2) as node, Client(node.listen) as client:
-        with client.group_consumer("in.*", "g", start="latest", auto_commit_s=5) as consumer:
+        with client.consumer("in.*", group="g", start="latest", auto_commit_s=5) as consumer:
             for topic in ("in.a", "in.b", "in.a"):
                 client.create_topic(topic)
                 with client.producer(topic) as producer:

@@ -167,7 +167,7 @@ class Workload:
         async def take() -> list[bytes]:
             return [each.value for each in await member.getmany(_WAIT_S)]
 
-        async with client.group_consumer(topic.name, "billing", auto_commit_s=None) as member:
+        async with client.consumer(topic.name, group="billing", auto_commit_s=None) as member:
             await self._drain(topic, "group", take)
             await member.commit()
 

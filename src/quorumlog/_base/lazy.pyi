@@ -14,19 +14,16 @@ from quorumlog._shared.permissions.answers import Decision, Identity
 from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
 from quorumlog.client.admin.permissions import AsyncPermissions, Permissions
 from quorumlog.client.blocking.client import Client
-from quorumlog.client.blocking.consumer import Consumer, MultiTopicConsumer
-from quorumlog.client.blocking.group_consumer import GroupConsumer
+from quorumlog.client.blocking.consumer import Consumer
 from quorumlog.client.blocking.producer import Producer
 from quorumlog.client.blocking.queue import Queue
 from quorumlog.client.blocking.topic_store import TopicEventStore
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.consumer import AsyncConsumer
-from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.events.topic_store import AsyncTopicEventStore
 from quorumlog.client.groups.admin import AsyncGroup, Group, Kind
-from quorumlog.client.groups.consumer import AsyncGroupConsumer, Callback
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.metrics import ClientMetrics
@@ -67,9 +64,7 @@ __all__ = [
     "AsyncElection",
     "AsyncEngine",
     "AsyncGroup",
-    "AsyncGroupConsumer",
     "AsyncLock",
-    "AsyncMultiTopicConsumer",
     "AsyncPermissions",
     "AsyncProducer",
     "AsyncQueue",
@@ -78,7 +73,6 @@ __all__ = [
     "AsyncTable",
     "AsyncTopicEventStore",
     "BalanceInfo",
-    "Callback",
     "Client",
     "ClientMetrics",
     "ClusterInfo",
@@ -98,7 +92,6 @@ __all__ = [
     "Finding",
     "Fold",
     "Group",
-    "GroupConsumer",
     "Identity",
     "KeyRing",
     "KeyStore",
@@ -108,7 +101,6 @@ __all__ = [
     "MaintenanceReport",
     "MetaData",
     "Metric",
-    "MultiTopicConsumer",
     "NodeConfig",
     "Page",
     "Permissions",

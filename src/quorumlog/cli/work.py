@@ -417,7 +417,7 @@ class _Worker:
         reading["codec"] = given["codec"]
         if group is None:
             return client.consumer(topic, checkpoint=self.of_records["checkpoint"], **reading)
-        return client.group_consumer(topic, group, ttl_s=ttl_s, **reading)
+        return client.consumer(topic, group=group, ttl_s=ttl_s, **reading)
 
     def _queue(self, client: "Client | AsyncClient") -> Any:
         if self.of_store is None:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 from quorumlog._base import lazy
 from quorumlog._base.ports import Clock
@@ -23,7 +23,7 @@ from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.program_end import is_failure
 from quorumlog._base.runtime.system import PathArgument, SystemClock
 from quorumlog._base.scalars import as_bytes
-from quorumlog.client.arguments import checked_auto_commit, checks_arguments, start_message
+from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.defaults import (
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
@@ -35,7 +35,6 @@ from quorumlog.client.defaults import (
     DEFAULT_REQUEST_TIMEOUT_S,
     DEFAULT_RETRY_TIMEOUT_S,
     DEFAULT_TTL_S,
-    GROUP_COMMIT_S,
 )
 from quorumlog.client.metrics import ClientMetrics, recorder_of
 from quorumlog.client.models import OffsetRange, RecordMetadata
@@ -59,8 +58,9 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.consumer import ConsumerOptions
-    from quorumlog.client.consuming.wakeup import Wakeup
+    from quorumlog.client.consuming.consumer import AsyncConsumer
+    from quorumlog.client.consuming.mode import Callback, ConsumerOptions
+    from quorumlog.client.consuming.standalone import StandaloneMode
     from quorumlog.client.events.dead_letters import DeadLetterFinder
     from quorumlog.coordination.ports import TablePort
 
@@ -157,9 +157,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             renewer = Renewer(nodes, tls, secret, store)
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
-        self._consumers: dict[
-            lazy.AsyncConsumer[Any] | lazy.AsyncMultiTopicConsumer[Any], None
-        ] = {}
+        self._consumers: dict[StandaloneMode[Any], None] = {}
+        """The open consumers without a group."""
         self._dead_letter_finders: dict[str, DeadLetterFinder] = {}
 
     def __await__(self) -> Generator[Any, None, "AsyncClient"]:
@@ -210,7 +209,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             await self._close_producers(is_patient=is_patient)
         finally:
             for consumer in list(self._consumers):
-                await consumer._close()
+                await consumer.abort()
             await self._close_parts()
 
     async def _close_dropped(self) -> None:
@@ -571,7 +570,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             opened_keys(subject_keys),
             AsyncTopicSnapshots(self, topic),
             partial(self.queue, topic),
-            partial(self.group_consumer, topic),
+            partial(self.consumer, topic),
         )
         store._find_copies = partial(self._find_event_copies, topic)
         return store
@@ -584,174 +583,72 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             finders[topic] = DeadLetterFinder(self, self.list_topics, self.consumer, topic)
         return await finders[topic].find(stream)
 
-    @overload
     def consumer(
         self,
-        topic: str,
+        topic: str | Sequence[str],
         *,
-        partitions: Sequence[int] | None = None,
-        start: Start | Mapping[int, Start] = "earliest",
-        end: Start | Mapping[int, Start] | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncConsumer[V]": ...
-
-    @overload
-    def consumer(
-        self,
-        topic: str,
-        *,
-        group: str,
-        start: Start = "earliest",
-        end: Literal["latest"] | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncGroupConsumer[V]": ...
-
-    def consumer(
-        self,
-        topic: str,
-        *,
-        partitions: Sequence[int] | None = None,
-        start: Start | Mapping[int, Start] = "earliest",
-        end: Start | Mapping[int, Start] | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-        codec: Codec[V] | None = None,
         group: str | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncConsumer[V] | lazy.AsyncGroupConsumer[V]":
-        """Return a consumer of all partitions of a topic, or of some.
-
-        Begin with this method. Pass ``group`` for a service, whose processes share the partitions
-        and continue where they stopped. Pass ``start`` and ``follow=False`` for a replay.
-
-        Args:
-            partitions: read only these partitions.
-            start: where to begin: ``earliest``, ``latest``, an offset or a time; or a dict by
-                partition. Partitions that it does not name begin at ``earliest``.
-            end: where to stop, in the same form. An offset is the first one that is not returned;
-                ``latest`` and a time mean the records that exist when the consumer is opened.
-                Partitions that a dict does not name stop at ``latest``.
-            since, before: return only records whose event time is at or after ``since``, and before
-                ``before``: a datetime with a time zone, or milliseconds since 1970.
-            key: return only records with this key.
-            contains: return only records whose stored value contains these bytes or this text.
-            follow: wait for new records at the end of the log, and for an offset in ``end``.
-            max_bytes: approximate size of the server's messages.
-            prefetch_bytes: maximum size of the records that wait in memory, for each partition.
-                All partitions share 48 MiB, or this size if it is larger.
-            retry_timeout_s: time after which a partition that cannot be read raises an error.
-            checkpoint: name under which ``Consumer.commit`` stores positions. Where it has one,
-                reading begins there and not at ``start``.
-            fencing_token: token of the lock under which ``Consumer.commit`` stores positions. Needs
-                ``checkpoint``.
-            topic_id: id of the topic that the offsets belong to; see the class.
-            codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            group: share the partitions with the other consumers of this group, which stores the
-                positions. :meth:`group_consumer` has the further options of groups. A group
-                takes no filters, ``partitions``, ``checkpoint`` or ``start`` by partition.
-            auto_commit_s: how a loop over a group or a checkpoint commits. Without it, only
-                ``work`` can read, and any other read raises ``InvalidArgument``. None: the program
-                calls ``commit``. A number: Kafka's rule, by which a record counts as finished once
-                the program asks for more, and is committed at this interval.
-        """
-        from quorumlog.client.consuming.consumer import ConsumerOptions
-        from quorumlog.client.consuming.wakeup import Wakeup
-        from quorumlog.log.filtering.read_filter import ReadFilter
-
-        read_filter = ReadFilter.of(since, before, key, contains)
-        if group is not None:
-            own = partitions, checkpoint, fencing_token, topic_id
-            start = _start_of_group(start, end, read_filter, own)
-            return self.group_consumer(
-                topic,
-                group,
-                start=start,
-                follow=follow and end is None,
-                auto_commit_s=auto_commit_s,
-                max_bytes=max_bytes,
-                prefetch_bytes=prefetch_bytes,
-                retry_timeout_s=retry_timeout_s,
-                codec=codec,
-            )
-        if topic.endswith("*"):
-            raise InvalidArgument(
-                f"{topic!r} selects several topics: use `multi_topic_consumer`, or pass `group`"
-            )
-        options = ConsumerOptions(
-            follow,
-            max_bytes,
-            prefetch_bytes,
-            retry_timeout_s,
-            self._request_timeout_s,
-            checkpoint,
-            topic_id,
-            end,
-            codec,
-            fencing_token,
-            read_filter,
-            auto_commit_s,
-        )
-        return self._consume(topic, partitions, start, options, Wakeup(max_bytes, prefetch_bytes))
-
-    def group_consumer(
-        self,
-        topics: str | Sequence[str],
-        group: str,
-        *,
-        start: Start = "earliest",
+        checkpoint: str | None = None,
+        partitions: Sequence[int] | None = None,
+        start: Start | Mapping[int, Start] = "earliest",
+        end: Start | Mapping[int, Start] | None = None,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+        key: bytes | str | None = None,
+        contains: bytes | str | None = None,
         follow: bool = True,
+        codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-        on_assigned: "lazy.Callback | None" = None,
-        on_revoked: "lazy.Callback | None" = None,
-        on_lost: "lazy.Callback | None" = None,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
         ttl_s: float = DEFAULT_TTL_S,
         instance: str | None = None,
         rejoin_s: float = DEFAULT_REJOIN_S,
         max_bytes: int = DEFAULT_FETCH_BYTES,
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-    ) -> "lazy.AsyncGroupConsumer[V]":
-        """Return a member of a consumer group. Each partition is read by one member at a time.
+    ) -> "AsyncConsumer[V]":
+        """Return a consumer of one topic or several.
 
-        Prefer ``consumer(topic, group=...)``, unless you need callbacks, ``ttl_s`` or ``instance``.
+        Pass ``group`` for a service, whose processes share the partitions and continue where they
+        stopped. Pass ``start`` and ``follow=False`` for a replay.
 
-        Callbacks run between records, in the thread or task that iterates. During ``work``,
-        handlers of other partitions may run meanwhile. With asyncio, callbacks can be
-        ``async def``.
+        The options from ``on_assigned`` to ``rejoin_s`` need a group. The callbacks run between
+        records, in the thread or task that iterates. During ``work``, handlers of other partitions
+        may run meanwhile. With asyncio, callbacks can be ``async def``.
 
         Args:
-            topics: one topic, or up to 1,000. A name that ends with ``*`` is a prefix, as in
-                :meth:`multi_topic_consumer`.
-            start: where the group begins in a topic that it has never read.
-            follow: wait for new records. Otherwise the iteration ends when the group has read the
-                records that exist when this consumer is opened.
+            topic: a name, or a list of up to 1,000. A name that ends with ``*`` is a prefix. It
+                selects the topics that the client may read, but no tables, dead letters or
+                snapshots. A consumer without an end looks for new ones every 5 s.
+            group: share the partitions with the other members of this group, which stores the
+                committed offsets. One member at a time reads each partition. A group takes no
+                filters, ``partitions``, ``checkpoint``, ``topic_id`` or ``start`` by partition.
+            checkpoint: name under which a consumer without a group commits in each of its topics.
+            partitions: read only these partitions of one topic.
+            start: where to begin if nothing is committed: ``earliest``, ``latest`` or a time. For
+                one topic, also an offset, or a dict by partition. Partitions that it does not name
+                begin at ``earliest``.
+            end: where to stop, in the same form; in a group only ``latest``. An offset is the first
+                one that is not returned; ``latest`` and a time mean the records that exist when the
+                consumer is opened. Partitions that a dict does not name stop at ``latest``.
+            since, before: return only records whose event time is at or after ``since``, and before
+                ``before``: a datetime with a time zone, or milliseconds since 1970.
+            key: return only records with this key.
+            contains: return only records whose stored value contains these bytes or this text.
+            follow: wait for new records at the end of the log, and for an offset in ``end``.
+                Otherwise a member ends when its group has read the records that exist when it is
+                opened.
+            codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+            auto_commit_s: how a loop over a group or a checkpoint commits. Without it, only
+                ``work`` can read, and any other read raises ``InvalidArgument``. None: the program
+                calls ``commit``. A number: Kafka's rule, by which a record counts as finished once
+                the program asks for more, and is committed at this interval.
+            fencing_token: token of the lock under which the checkpoint is committed.
+            topic_id: id of the topic that the offsets in ``start`` and ``end`` belong to.
             on_assigned: is called with new partitions, before their first record.
             on_revoked: is called with partitions before they move to another member, and at the
                 end. It may take its time, and commit.
@@ -759,44 +656,63 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             ttl_s: the partitions move this long after the process has died or is cut off.
             instance: the name of a static member. When it leaves, its partitions wait for
                 ``rejoin_s`` for the next member with this name.
+            max_bytes: approximate size of the server's messages.
+            prefetch_bytes: maximum size of the records that wait in memory, for each partition.
+                All partitions share 48 MiB, or this size if it is larger.
             retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
                 group cannot be rejoined, for this long.
-            auto_commit_s, max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
         """
-        from quorumlog.client.consuming.consumer import ConsumerOptions
-        from quorumlog.client.consuming.reader import ReaderOptions
-        from quorumlog.client.groups.consumer import AsyncGroupConsumer, Callbacks
-        from quorumlog.client.groups.joining import checked_name, checked_topics, checked_ttl
-        from quorumlog.client.groups.member import Member, MemberOptions
-        from quorumlog.protocol.job_headers import delay_ms
+        from quorumlog.client.consuming.consumer import AsyncConsumer
+        from quorumlog.client.consuming.mode import ConsumerOptions, checked_topics
+        from quorumlog.log.filtering.read_filter import ReadFilter
 
-        start_message(start)  # raises for an invalid start
-        # Only for its checks of the values.
-        plain: ConsumerOptions[V] = ConsumerOptions(
-            True, max_bytes, prefetch_bytes, retry_timeout_s
+        topics, only_topic = checked_topics(topic)
+        options = ConsumerOptions(
+            topics=topics,
+            topic=only_topic,
+            group=group,
+            checkpoint=checkpoint,
+            partitions=partitions,
+            start=start,
+            end=end,
+            read_filter=ReadFilter.of(since, before, key, contains),
+            follow=follow,
+            codec=codec,
+            auto_commit_s=auto_commit_s,
+            fencing_token=fencing_token,
+            topic_id=topic_id,
+            on_assigned=on_assigned,
+            on_revoked=on_revoked,
+            on_lost=on_lost,
+            ttl_s=ttl_s,
+            instance=instance,
+            rejoin_s=rejoin_s,
+            max_bytes=max_bytes,
+            prefetch_bytes=prefetch_bytes,
+            retry_timeout_s=retry_timeout_s,
         )
-        may_loop = auto_commit_s != "default"
-        options = MemberOptions(
-            start,
-            checked_auto_commit(auto_commit_s) if may_loop else GROUP_COMMIT_S,
-            checked_ttl(ttl_s),
-            None if instance is None else checked_name("instance", instance),
-            0 if instance is None else delay_ms("rejoin_s", rejoin_s),
-            ReaderOptions(
-                True,
-                plain.max_bytes,
-                plain.prefetch_bytes,
-                plain.retry_timeout_s,
-                codec=codec,
-                group=group,
-            ),
-            follow,
-            may_loop=may_loop,
-            has_on_revoked=on_revoked is not None,
-            topic=topics if isinstance(topics, str) and not topics.endswith("*") else "",
+        if group is None:
+            return AsyncConsumer(self._standalone_mode(options))
+        from quorumlog.client.groups.consumer import GroupMode
+
+        mode = GroupMode(options, self._groups)
+        return AsyncConsumer(mode, mode.member)
+
+    def _standalone_mode(self, options: "ConsumerOptions[V]") -> "StandaloneMode[V]":
+        from quorumlog.client.consuming.standalone import StandaloneMode
+        from quorumlog.client.consuming.topic_finder import TopicFinder
+
+        timeout_s = self._request_timeout_s
+        finder = TopicFinder(options.topics, self.list_topics, self._leader_calls, timeout_s)
+        mode = StandaloneMode(
+            options,
+            self._reader_services,
+            finder,
+            timeout_s,
+            on_closed=lambda closed: self._consumers.pop(closed, None),
         )
-        member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
-        return AsyncGroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
+        self._consumers[mode] = None
+        return mode
 
     def queue(
         self,
@@ -849,124 +765,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         return await list_groups(self._groups)
 
-    @overload
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | datetime | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncMultiTopicConsumer[V]": ...
-
-    @overload
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        group: str,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncGroupConsumer[V]": ...
-
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | datetime | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        codec: Codec[V] | None = None,
-        group: str | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.AsyncMultiTopicConsumer[V] | lazy.AsyncGroupConsumer[V]":
-        """Return one consumer of all partitions of several topics, which take turns.
-
-        Choose it if one loop or handler serves them all. For one topic, use ``consumer``.
-
-        A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
-        read, but no tables, dead letters or snapshots. A consumer without an end looks for new ones
-        every 5 s, and reads them from their first record.
-
-        The other arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
-        """
-        from quorumlog.client.consuming.consumer import ConsumerOptions
-        from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
-        from quorumlog.client.consuming.topic_finder import TopicFinder
-        from quorumlog.log.filtering.read_filter import ReadFilter
-
-        if not topics:
-            raise InvalidArgument("topics must name at least one topic")
-        if not isinstance(start, str | datetime) or not isinstance(end, str | datetime | None):
-            raise InvalidArgument(
-                "start and end must be 'earliest', 'latest' or a datetime, because an offset "
-                "belongs to one topic: use `seek` for offsets"
-            )
-        read_filter = ReadFilter.of(since, before, key, contains)
-        if group is not None:
-            return self.group_consumer(
-                topics,
-                group,
-                start=_start_of_group(start, end, read_filter, (checkpoint, fencing_token)),
-                follow=follow and end is None,
-                auto_commit_s=auto_commit_s,
-                max_bytes=max_bytes,
-                prefetch_bytes=prefetch_bytes,
-                retry_timeout_s=retry_timeout_s,
-                codec=codec,
-            )
-        options = ConsumerOptions(
-            follow,
-            max_bytes,
-            prefetch_bytes,
-            retry_timeout_s,
-            self._request_timeout_s,
-            checkpoint,
-            end=end,
-            codec=codec,
-            fencing_token=fencing_token,
-            read_filter=read_filter,
-            auto_commit_s=auto_commit_s,
-        )
-        calls = self._reader_services.leader_calls
-        consumer = AsyncMultiTopicConsumer(
-            TopicFinder(topics, self.list_topics, calls, self._request_timeout_s),
-            start,
-            options,
-            self._consume,
-            self._nodes.affinity,
-            lambda closed: self._consumers.pop(closed, None),
-        )
-        consumer._services = self._reader_services  # the constructor has a released signature
-        self._consumers[consumer] = None
-        return consumer
-
     async def _dead_letter_producer(self, topic: str) -> "lazy.AsyncProducer[bytes]":
         from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
@@ -986,28 +784,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         producer: lazy.AsyncProducer[bytes] = self.producer(topic)
         producer._engine.allow_records_of(MAX_DELIVERY_BYTES)
         return producer
-
-    def _consume(
-        self,
-        topic: str,
-        partitions: Sequence[int] | None,
-        start: Start | Mapping[int, Start],
-        options: "ConsumerOptions[V]",
-        wakeup: "Wakeup",
-    ) -> "lazy.AsyncConsumer[V]":
-        from quorumlog.client.consuming.consumer import AsyncConsumer
-
-        consumer = AsyncConsumer(
-            topic,
-            partitions,
-            start,
-            self._reader_services,
-            options,
-            lambda closed: self._consumers.pop(closed, None),
-            wakeup,
-        )
-        self._consumers[consumer] = None
-        return consumer
 
     async def fetch(
         self,
@@ -1136,22 +912,3 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.client.tables import ClusterTable
 
         return ClusterTable(self._table_calls, name)
-
-
-def _start_of_group(
-    start: Start | Mapping[int, Start], end: object, read_filter: object, own: Sequence[object]
-) -> Start:
-    """Return ``start``, or raise InvalidArgument for an option that a member cannot have."""
-    if read_filter is not None:
-        raise InvalidArgument(
-            "the members of a group share their committed offsets, so they read all "
-            "records: omit since, before, key and contains, or use a checkpoint"
-        )
-    has_own = any(each is not None for each in own)
-    if isinstance(start, Mapping) or has_own or end not in (None, "latest"):
-        raise InvalidArgument(
-            "a group assigns its partitions and stores its committed offsets: omit "
-            "partitions, checkpoint, fencing_token and topic_id, pass one start, and no "
-            "other end than 'latest'"
-        )
-    return start

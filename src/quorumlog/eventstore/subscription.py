@@ -78,7 +78,7 @@ class Subscription:
         ``CaughtUp`` is skipped.
 
         ``position`` never passes an unfinished event, also if the handler's exception is raised
-        here. ``GroupConsumer.work`` describes the other arguments.
+        here. ``Consumer.work`` describes the other arguments.
 
         Args:
             follow: wait for new events. Otherwise return at the end of the store.
@@ -232,7 +232,7 @@ class AsyncSubscription:
         ``CaughtUp`` is skipped.
 
         ``position`` never passes an unfinished event, also if the handler's exception is raised
-        here. ``GroupConsumer.work`` describes the other arguments.
+        here. ``Consumer.work`` describes the other arguments.
 
         Args:
             follow: wait for new events. Otherwise return at the end of the store.

@@ -4,7 +4,6 @@ import pytest
 
 import quorumlog
 from quorumlog._shared.arrow import frames
-from quorumlog.client.consuming import record_source
 
 _NUMBERS = count()
 
@@ -35,5 +34,5 @@ def small_chunks(monkeypatch):
     """Each batch becomes a page and a record batch, and the first one decides the columns."""
     monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 1)
     monkeypatch.setattr(frames, "CHUNK_BYTES", 1)
-    monkeypatch.setattr(record_source, "_TAKE_BYTES", 1)
+    monkeypatch.setattr("quorumlog.client.consuming.consumer._TAKE_BYTES", 1)
     monkeypatch.setattr(frames, "SAMPLE_BYTES", 1)

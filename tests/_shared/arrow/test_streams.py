@@ -87,7 +87,7 @@ def test_a_stream_begins_at_the_position_and_is_committed_at_its_end(consumer_of
     assert offsets(consumer) == list(range(1, 100))
     with pytest.raises(WrongContext, match="newer"):
         unfinished.read_all()
-    assert consumer.commit() == {0: 0, 1: 100}
+    assert consumer.commit() == {(consumer.topic, 0): 0, (consumer.topic, 1): 100}
     assert offsets(consumer) == list(consumer) == []
     consumer.seek(1, 98)
     assert offsets(consumer) == [98, 99]
@@ -107,12 +107,10 @@ async def test_asyncio_gets_record_batches_of_several_topics(small_chunks):
             await client.create_topic(topic)
             async with client.producer(topic) as producer:
                 await producer.send_many(batch)
-        consumer = client.multi_topic_consumer(
-            ["a", "b"], follow=False, checkpoint="c", auto_commit_s=None
-        )
+        consumer = client.consumer(["a", "b"], follow=False, checkpoint="c", auto_commit_s=None)
         table = pa.Table.from_batches([each async for each in consumer.to_arrow(json=True)])
         assert table.sort_by("n")["topic"].to_pylist() == list("aaaaabbbbb")
-        assert await consumer.commit() == {"a": {0: 5}, "b": {0: 5}}
+        assert await consumer.commit() == {("a", 0): 5, ("b", 0): 5}
         assert [len(each) async for each in consumer.to_arrow()] == [0]
 
 

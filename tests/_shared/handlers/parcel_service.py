@@ -60,7 +60,7 @@ def in_threads():
 
     with (
         quorumlog.connect(SERVER) as client,
-        client.group_consumer("scans", "tracker", **READING) as consumer,
+        client.consumer("scans", group="tracker", **READING) as consumer,
     ):
         signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
         consumer.work(store, **WORK)
@@ -75,7 +75,7 @@ async def in_tasks():
 
     async with (
         quorumlog.connect_async(SERVER) as client,
-        client.group_consumer("scans", "tracker", **READING) as consumer,
+        client.consumer("scans", group="tracker", **READING) as consumer,
     ):
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, consumer.stop)
         await consumer.work(store, **WORK)

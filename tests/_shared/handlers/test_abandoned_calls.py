@@ -102,7 +102,7 @@ async def test_a_rebalance_keeps_the_order_of_the_partition_that_stays(client, t
             await table.unlock_and_expect("ab"[kept.partition])
             first.stop()
             second.stop()
-            await until(lambda: second._wakeup.work is None)
+            await until(lambda: second._mode.wakeup.work is None)
 
 
 @pytest.mark.parametrize("kind", ["group", "queue"])
@@ -113,7 +113,7 @@ async def test_a_lost_lease_keeps_the_order(client, table, kind):
         await until(lambda: table.calls)
         if kind == "group":
             consumer._member.leave("a test")
-            await until(lambda: not consumer._wakeup.work.window.partitions)
+            await until(lambda: not consumer._mode.wakeup.work.window.partitions)
         else:
             consumer._session._on_lease_lost()
         await send(client, "new", "ba")

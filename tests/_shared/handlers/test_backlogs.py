@@ -36,8 +36,8 @@ async def fill(client, count, partitions=1, keys=10, topic="in"):
 def reader(client, kind="group", topics=("in",), **options):
     options = {"follow": False, "codec": JSON, **options}
     if kind == "group":
-        return client.group_consumer(list(topics), "g", **options)
-    return client.multi_topic_consumer(list(topics), checkpoint="c", **options)
+        return client.consumer(list(topics), group="g", **options)
+    return client.consumer(list(topics), checkpoint="c", **options)
 
 
 def listed(given):

@@ -36,7 +36,7 @@ class Deliveries:
 
     @property
     def window(self):
-        return self.consumer._wakeup.work.window
+        return self.consumer._mode.wakeup.work.window
 
     async def __aenter__(self):
         self._work = asyncio.create_task(self.consumer.work(self.handle, concurrency=4))

@@ -269,13 +269,13 @@ def handle(record):
 with quorumlog.connect("memory:") as client:
     client.create_topic("in")
     client.append_at("in", 0, 0, [b"", b""])
-    with getattr(client, sys.argv[1])("in", "g") as consumer:
+    with getattr(client, sys.argv[1])("in", group="g") as consumer:
         consumer.work(handle, concurrency=2, grace_s=0.1)
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", ["group_consumer", "queue"])
+@pytest.mark.parametrize("method", ["consumer", "queue"])
 def test_a_stuck_thread_does_not_keep_a_failed_process_alive(method):
     done = subprocess.run([sys.executable, "-c", STUCK, method], timeout=100, check=False)
     assert done.returncode == 3

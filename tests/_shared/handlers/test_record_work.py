@@ -30,8 +30,8 @@ async def fill(client, count, keys=7, partitions=1):
 def reader(client, kind="group", **options):
     options = {"follow": False, "codec": JSON, **options}
     if kind == "group":
-        return client.group_consumer("in", "g", **options)
-    return client.multi_topic_consumer(["in"], checkpoint="c", **options)
+        return client.consumer("in", group="g", **options)
+    return client.consumer(["in"], checkpoint="c", **options)
 
 
 async def rest(client, kind="group"):

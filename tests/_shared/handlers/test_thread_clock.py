@@ -28,7 +28,7 @@ def test_handler_threads_do_not_read_the_clock_of_the_event_loop(monkeypatch, or
     with quorumlog.connect("memory:") as client:
         client.create_topic("in")
         client.append_at("in", 0, 0, [b""] * 20)
-        with client.group_consumer("in", "g", follow=False) as consumer:
+        with client.consumer("in", group="g", follow=False) as consumer:
             consumer.work(handle, concurrency=2)
     assert sorted(seen) == [0, *range(20)]
     assert readers

@@ -74,7 +74,7 @@ class Service:
 
     def open(self):
         if self.kind == "group":
-            return self.client.group_consumer("in", "g", follow=False, auto_commit_s=0.01)
+            return self.client.consumer("in", group="g", follow=False, auto_commit_s=0.01)
         return self.client.consumer("in", checkpoint="c", follow=False, auto_commit_s=None)
 
     def run(self):

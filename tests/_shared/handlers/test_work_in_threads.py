@@ -27,7 +27,7 @@ def test_a_single_handler_and_the_callbacks_run_in_the_calling_thread(client):
     def note(_):
         threads.add(threading.current_thread())
 
-    with client.group_consumer("in", "g", follow=False, on_assigned=note) as consumer:
+    with client.consumer("in", group="g", follow=False, on_assigned=note) as consumer:
         consumer.work(note)
     assert threads == {threading.current_thread()}
     assert client.group("g").describe().lag == 0
@@ -55,7 +55,7 @@ def test_a_stopped_pipeline_has_stored_each_output_once(client, concurrency):
 
     with client.producer("out") as producer:
         for _ in range(2):
-            with client.group_consumer("in", "g", follow=False) as consumer:
+            with client.consumer("in", group="g", follow=False) as consumer:
                 consumer.work(handle, batch_size=3, concurrency=concurrency)
         with client.consumer("out", follow=False) as outputs:
             assert sorted(int(each.value) for each in outputs) == list(range(100))
@@ -133,7 +133,7 @@ def test_a_signal_in_the_waiting_thread_lets_the_handlers_finish(client):
 
     previous = signal.signal(signal.SIGUSR1, interrupt)
     try:
-        with pytest.raises(KeyboardInterrupt), client.group_consumer("in", "g") as consumer:
+        with pytest.raises(KeyboardInterrupt), client.consumer("in", group="g") as consumer:
             consumer.work(handle, concurrency=4)
     finally:
         signal.signal(signal.SIGUSR1, previous)
@@ -145,7 +145,7 @@ def test_a_close_after_work_calls_on_revoked():
     with quorumlog.connect("memory:") as own:
         own.create_topic("in")
         own.append_at("in", 0, 0, [b"1"])
-        with own.group_consumer("in", "g", on_revoked=revoked.extend) as consumer:
+        with own.consumer("in", group="g", on_revoked=revoked.extend) as consumer:
             consumer.work(lambda _: consumer.stop())
     assert revoked == [("in", 0)]
 
@@ -158,7 +158,7 @@ def test_errors_of_the_setup_make_no_dead_letters(client):
         with consumer.transaction() as transaction:
             transaction.append("out", b"")
 
-    with client.group_consumer("in", "g", follow=False) as consumer:
+    with client.consumer("in", group="g", follow=False) as consumer:
         for handler, message in [
             (lambda _: client.producer("missing").send(b""), "missing"),
             (denied, "no rule"),
@@ -178,7 +178,7 @@ def test_a_handler_that_was_waited_for_is_committed(client):
             producer.send(b"")
         producer.produce(b"")
 
-    with client.group_consumer("in", "g") as consumer, client.producer("out") as producer:
+    with client.consumer("in", group="g") as consumer, client.producer("out") as producer:
         consumer.work(handle, grace_s=0)
     assert client.group("g").describe().lag == 99
 
@@ -190,7 +190,7 @@ def test_a_transaction_of_a_handler_works_with_automatic_commits(client):
             if record.offset == 40:
                 raise KeyError
 
-    consumer = client.group_consumer("in", "g", auto_commit_s=0.01)
+    consumer = client.consumer("in", group="g", auto_commit_s=0.01)
     with consumer, pytest.raises(KeyError):
         consumer.work(handle)
     assert client.group("g").describe().lag == 60

@@ -149,12 +149,12 @@ async def group_in_two_topics(operator, name, kind):
     topics = f"{name}-a", f"{name}-b"
     for topic in topics:
         await operator.create_topic(topic)
-        async with getattr(operator, kind)(topic, name):
+        async with getattr(operator, kind)(topic, group=name):
             pass
     return topics
 
 
-@pytest.mark.parametrize("kind", ["group_consumer", "queue"])
+@pytest.mark.parametrize("kind", ["consumer", "queue"])
 async def test_the_offsets_in_a_denied_topic_are_hidden_and_stay(secured, operator, kind):
     name = secured.name("group")
     hidden, shown = await group_in_two_topics(operator, name, kind)
@@ -183,7 +183,7 @@ async def test_the_offsets_in_a_denied_topic_are_hidden_and_stay(secured, operat
 @pytest.mark.parametrize("denied", ["read topic:{}-a", "manage group:{}"])
 async def test_a_denial_keeps_a_visible_topic_from_being_dropped(secured, operator, denied):
     name = secured.name("group")
-    topic, _ = await group_in_two_topics(operator, name, "group_consumer")
+    topic, _ = await group_in_two_topics(operator, name, "consumer")
     async with client_of(secured, *all_but(name, *denied.format(name).split())) as client:
         assert len((await client.group(name).describe()).partitions) == 2
         with pytest.raises(PermissionDenied):
@@ -194,7 +194,7 @@ async def test_a_denial_keeps_a_visible_topic_from_being_dropped(secured, operat
 
 async def test_an_offset_that_may_not_be_deleted_cannot_be_made_to_expire(secured, operator):
     name = secured.name("group")
-    await group_in_two_topics(operator, name, "group_consumer")
+    await group_in_two_topics(operator, name, "consumer")
     async with client_of(secured, *all_but(name, "manage", f"group:{name}")) as client:
         table = client.table(f"quorumlog-group.{name}")
         position, _ = await table.list("position/")
@@ -205,7 +205,7 @@ async def test_an_offset_that_may_not_be_deleted_cannot_be_made_to_expire(secure
 
 async def test_without_a_denial_the_rules_of_a_group_cover_its_offsets(secured, operator):
     name = secured.name("group")
-    topic, _ = await group_in_two_topics(operator, name, "group_consumer")
+    topic, _ = await group_in_two_topics(operator, name, "consumer")
     rules = [Rule(name, operation, f"group:{name}") for operation in ("read", "write")]
     async with client_of(secured, *rules, Rule(name, "all", "topic:other", "deny")) as client:
         assert len(await client.table(f"quorumlog-group.{name}").list("position/")) == 2
@@ -220,7 +220,7 @@ async def test_the_denials_hold_over_http(tmp_path):
         AsyncClient(node.address, token=await turn_on(first)) as operator,
     ):
         await operator.event_store("store").append("s", event())
-        hidden, shown = await group_in_two_topics(operator, "g", "group_consumer")
+        hidden, shown = await group_in_two_topics(operator, "g", "consumer")
         await operator.permissions.add(
             *all_but("app", "delete", "topic:store"), Rule("app", "all", f"topic:{hidden}", "deny")
         )

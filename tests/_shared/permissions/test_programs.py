@@ -26,7 +26,7 @@ async def test_a_producer_a_consumer_and_a_worker_need_only_their_shortcuts(secu
         with pytest.raises(PermissionDenied, match="shop may not read topic:orders"):
             await shop.fetch("orders", 0, 0)
     async with client_of(secured, *Rule.consumer("billing", "orders", "billing*")) as billing:
-        async with billing.group_consumer("orders", group="billing", auto_commit_s=5) as consumer:
+        async with billing.consumer("orders", group="billing", auto_commit_s=5) as consumer:
             assert (await anext(consumer)).value == b"one"
             await consumer.commit()
         async with billing.consumer(
@@ -193,11 +193,11 @@ async def test_a_prefix_selects_the_topics_that_may_be_read(secured, operator, m
     writing, reading = (Rule(kind, each, f"topic:{kind}.b") for each in ("write", "read"))
     async with client_of(secured, *Rule.consumer(kind, f"{kind}.a", kind), writing) as client:
         if kind == "group":
-            consumer = client.group_consumer("group.*", kind, auto_commit_s=5)
+            consumer = client.consumer("group.*", group=kind, auto_commit_s=5)
         else:
-            consumer = client.multi_topic_consumer(["plain.*"], checkpoint=kind, auto_commit_s=None)
+            consumer = client.consumer(["plain.*"], checkpoint=kind, auto_commit_s=None)
             with pytest.raises(PermissionDenied, match="group:other"):
-                await client.multi_topic_consumer(["plain.*"], checkpoint="other").commit()
+                await client.consumer(["plain.*"], checkpoint="other").commit()
         assert (await anext(consumer)).topic == f"{kind}.a"
         for offset in range(2):
             await operator.permissions.add(reading)
@@ -205,6 +205,6 @@ async def test_a_prefix_selects_the_topics_that_may_be_read(secured, operator, m
             assert (record.topic, record.offset) == (f"{kind}.b", offset)
             await consumer.commit()
             await operator.permissions.remove(reading)
-            while len(consumer.assignment if kind == "group" else consumer.partitions) > 1:
+            while len({each.topic for each in consumer.assignment}) > 1:
                 assert await consumer.getmany(0.02) == []
             await send(operator, f"{kind}.b", [b""])

@@ -71,7 +71,7 @@ async def test_no_call_fails_and_no_record_is_repeated(secured, operator, tmp_pa
                 tasks.create_task(consume(client.consumer("rotating"), received["plain"])),
                 tasks.create_task(
                     consume(
-                        client.group_consumer("rotating", "rotating", auto_commit_s=5),
+                        client.consumer("rotating", group="rotating", auto_commit_s=5),
                         received["group"],
                     )
                 ),
@@ -105,7 +105,7 @@ async def test_a_revoked_token_is_no_reason_to_unsubscribe(
     await rotation.next()
     await fill(operator, "revoked.a", 1, 1)
     async with AsyncClient(secured.address, token=rotation.path) as client:
-        consumer = client.multi_topic_consumer(["revoked.*"])
+        consumer = client.consumer(["revoked.*"])
         await anext(consumer)
         await rotation.revoke()
         with pytest.raises(Unauthenticated):

@@ -103,15 +103,13 @@ async def test_topics_share_the_budget_and_short_runs_get_to_each(held):
     for topic in topics:
         backlog(cluster.add_topic(topic, 4))
     async with client_of(cluster) as client:
-        async with client.multi_topic_consumer(
-            topics, checkpoint="c", auto_commit_s=None, **SIZES
-        ) as consumer:
+        async with client.consumer(topics, checkpoint="c", auto_commit_s=None, **SIZES) as consumer:
             await consumer.commit()
             await read_slowly(consumer, held, 12)
         cluster.held_s = 0.02  # the first topic fills the budget before the next one is open
         firsts = set()
         for _ in range(12):
-            async with client.multi_topic_consumer(
+            async with client.consumer(
                 topics, checkpoint="c", auto_commit_s=None, **SIZES
             ) as consumer:
                 firsts.add((await anext(consumer)).topic)
@@ -174,9 +172,7 @@ async def test_a_silent_node_does_not_stop_the_others_and_reaches_the_timeout(he
     backlog(cluster.add_topic("silent", COUNT, on=["node2:7400"]))
     async with (
         client_of(cluster) as client,
-        client.multi_topic_consumer(
-            ["silent", "quick"], follow=False, retry_timeout_s=20, **SIZES
-        ) as consumer,
+        client.consumer(["silent", "quick"], follow=False, retry_timeout_s=20, **SIZES) as consumer,
     ):
         await asyncio.sleep(1)
         cluster.nodes["node2:7400"].hung = True
@@ -202,7 +198,7 @@ async def test_paused_partitions_are_not_fetched_again_and_again():
             async with asyncio.timeout(5):
                 assert (await anext(consumer)).offset == offset
             await asyncio.sleep(0.2)
-            readers.update(consumer._readers.values())
+            readers.update(consumer._mode.reader_at(*each) for each in consumer.assignment)
     assert len(readers) < 2 * COUNT
 
 
@@ -237,7 +233,7 @@ async def test_topics_do_not_wait_for_a_silent_leader_one_after_the_other():
     backlog(partitions)
     async with (
         client_of(cluster) as client,
-        client.multi_topic_consumer(topics, follow=False, **SIZES) as consumer,
+        client.consumer(topics, follow=False, **SIZES) as consumer,
     ):
         await asyncio.sleep(1)
         for partition in partitions:

@@ -40,8 +40,8 @@ async def test_a_consumer_continues_from_its_checkpoint() -> None:
             await consumer.commit()
             assert sorted(value for value in read if value) == [b"%d" % n for n in range(6)]
             await consumer.seek(0, 1)
-            assert await consumer.commit() == {0: 3}
-            assert await consumer.commit(rewind=True) == {0: 1}
+            assert await consumer.commit() == {("t", 0): 3}
+            assert await consumer.commit(rewind=True) == {("t", 0): 1}
         other = client.consumer(
             "t", checkpoint="mail", start="latest", follow=False, auto_commit_s=None
         )
@@ -75,7 +75,7 @@ async def test_a_consumer_can_seek_if_the_records_at_its_checkpoint_were_deleted
                 await consumer.seek(overtaken[-1], "earliest")
         assert sorted(overtaken) == [0, 1]
         assert offsets == {0: [5, 6, 7, 8, 9], 1: [5, 6, 7, 8, 9], 2: [3, 4, 5, 6, 7, 8, 9]}
-        assert await consumer.commit() == {0: 10, 1: 10, 2: 10}
+        assert await consumer.commit() == {("t", 0): 10, ("t", 1): 10, ("t", 2): 10}
 
         refused = client.consumer("t", checkpoint="billing", start=99)
         with pytest.raises(OffsetOutOfRange):
@@ -216,7 +216,7 @@ def test_the_synchronous_client_passes_fencing_tokens() -> None:
             client.commit_checkpoint("t", "a", {0: 1}, fencing_token=1)
         for consumer in (
             client.consumer("t", checkpoint="a", fencing_token=1, auto_commit_s=None),
-            client.multi_topic_consumer(["t"], checkpoint="a", fencing_token=1, auto_commit_s=None),
+            client.consumer(["t"], checkpoint="a", fencing_token=1, auto_commit_s=None),
         ):
             with consumer, pytest.raises(StaleFencingToken):
                 consumer.commit()

@@ -65,7 +65,7 @@ async def test_a_consumer_returns_what_a_list_has(seed: int) -> None:
                 if not offsets:
                     break
                 at = offsets[-1] + 1
-        assert await consumer.commit() == {0: end}
+        assert await consumer.commit() == {("t", 0): end}
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -100,11 +100,11 @@ async def test_a_following_consumer_commits_the_end_after_the_last_record() -> N
     with_records(cluster, topic="b")
     async with (
         client_of(cluster) as client,
-        client.multi_topic_consumer(["a", "b"], checkpoint="c", auto_commit_s=None) as consumer,
+        client.consumer(["a", "b"], checkpoint="c", auto_commit_s=None) as consumer,
     ):
         await asyncio.sleep(1)
         assert (await anext(consumer)).offset == 3
-        assert await consumer.commit() == {"a": {0: 100}, "b": {0: 100}}
+        assert await consumer.commit() == {("a", 0): 100, ("b", 0): 100}
 
 
 def test_a_synchronous_consumer_passes_removed_offsets() -> None:
@@ -114,11 +114,11 @@ def test_a_synchronous_consumer_passes_removed_offsets() -> None:
         with client.consumer("t", follow=False, checkpoint="c", auto_commit_s=None) as consumer:
             assert (next(consumer).offset, consumer.position(0)) == (3, 5)
             assert [record.offset for record in consumer] == [5, 52]
-            assert consumer.commit() == {0: 100}
+            assert consumer.commit() == {("t", 0): 100}
             consumer.seek(0, 6)
             assert [record.offset for record in consumer.getmany(30)] == [52]
-            assert (consumer.next_batch(), consumer.position(0)) == (None, 100)
-        with client.multi_topic_consumer(["t"], end="latest") as several:
+            assert (list(consumer.batches()), consumer.position(0)) == ([], 100)
+        with client.consumer(["t"], end="latest") as several:
             assert [batch.values() for batch in several.batches()] == [[b"3", b"5"], [b"52"]]
             assert several.position("t", 0) == 100
 

@@ -285,7 +285,7 @@ async def test_prefetch_is_bounded() -> None:
         consumer = client.consumer("t", follow=False, max_bytes=1000, prefetch_bytes=5000)
         async with consumer:
             await asyncio.sleep(10)
-            waiting = consumer._readers[0].account.ready_bytes
+            waiting = consumer._mode.reader_at(consumer.topic, 0).account.ready_bytes
             assert 5000 <= waiting < 7000
             assert len([batch async for batch in consumer.batches()]) == 100
 

@@ -4,14 +4,13 @@ import asyncio
 import inspect
 from contextlib import ExitStack
 from itertools import count
-from unittest.mock import patch
 
 import numpy
 import pytest
 
 import quorumlog
 from quorumlog import Closed, InvalidArgument, TimedOut, TopicPartition
-from quorumlog.client.consuming.record_source import ArrowStream
+from quorumlog.client.consuming.consumer import ArrowStream
 from quorumlog.testing import Cluster
 
 KINDS = ("partition", "topic", "topics", "group", "group of topics")
@@ -71,10 +70,7 @@ class Case:
 
     def create(self, **options):
         options = {"follow": False, **self._options, **options}
-        if self.has_list:
-            consumer = self.client.multi_topic_consumer([self.topic], **options)
-        else:
-            consumer = self.client.consumer(self.topic, **options)
+        consumer = self.client.consumer([self.topic] if self.has_list else self.topic, **options)
         self._stack.callback(consumer.close)
         return consumer
 
@@ -113,21 +109,12 @@ def case(request, clients):
 only_groups = pytest.mark.parametrize("case", ["group"], indirect=True)
 
 
-@pytest.mark.parametrize("prefix", ["Async", ""])
-def test_all_kinds_have_the_same_methods_with_the_same_parameters(prefix):
-    def members(kind):
-        found = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
-        return {
-            name: list(inspect.signature(each).parameters.values()) if callable(each) else None
-            for name, each in found.items()
-        }
-
-    names = "Consumer", "MultiTopicConsumer", "GroupConsumer"
-    kinds = [getattr(quorumlog, prefix + name) for name in names]
-    plain, several, group = map(members, kinds)
-    del group["transaction"]
-    assert plain == several == group
-    assert all(issubclass(one, other) == (one is other) for one in kinds for other in kinds)
+def test_all_kinds_are_of_one_class(case):
+    consumer = case.create()
+    if isinstance(consumer, InLoop):
+        assert type(consumer._target) is quorumlog.AsyncConsumer
+    else:
+        assert type(consumer) is quorumlog.Consumer
 
 
 def test_end_offsets_and_what_a_consumer_reads(case):
@@ -137,7 +124,8 @@ def test_end_offsets_and_what_a_consumer_reads(case):
     assert consumer.assignment == [TopicPartition(case.topic, each) for each in case.partitions]
     assert consumer.group == (case.topic if case.is_group else None)
     if case.has_list:
-        assert consumer.partitions == {case.topic: case.partitions}
+        with pytest.raises(InvalidArgument, match=r"use `consumer\.assignment`"):
+            _ = consumer.partitions
         assert consumer.topic == consumer.topic_id == ""
     else:
         assert consumer.end_offsets() == ends
@@ -177,6 +165,8 @@ def test_seek_and_position_take_each_form_also_before_the_first_read(case):
         ((topic, 0), {}),
         ((topic, numpy.int64(0)), {}),
         ((topic,), {"partition": 0}),
+        ((TopicPartition(topic, 0),), {}),
+        ((), {"partition": TopicPartition(topic, 0)}),
         ((), {"topic": topic, "partition": 0}),
     ]
     if not case.has_list:
@@ -245,19 +235,38 @@ def test_a_close_after_stop_commits(case):
     assert sorted(case.left_after(consumer) + places([first])) == case.everything
 
 
-def test_the_results_that_differ_are_the_released_ones(case):
+def test_all_kinds_return_the_same_results(case):
     consumer, topic = case.open(auto_commit_s=None), case.topic
-    list(consumer)
+    assert places(consumer) == case.everything
     consumer.pause(topic, 0)
-    ends = dict.fromkeys(case.partitions, RECORDS)
-    results = consumer.paused, consumer.commit()
-    if case.is_group:
-        assert results == ([(topic, 0)], {(topic, each): RECORDS for each in ends})
-        with pytest.raises(Closed):
-            consumer.next_batch()
-    else:
-        assert results == (({topic: (0,)}, {topic: ends}) if case.has_list else ((0,), ends))
-        assert consumer.next_batch() is None
+    paused, committed = consumer.paused, consumer.commit()
+    assert paused == [(topic, 0)]
+    assert committed == {(topic, each): RECORDS for each in case.partitions}
+    assert {type(each) for each in (*paused, *committed)} == {TopicPartition}
+    assert (topic, 0) in paused
+    with pytest.raises(InvalidArgument, match=r"write `\(topic, partition\) in"):
+        _ = 0 in paused
+    with pytest.raises(Closed, match="reached its end"):
+        consumer.next_batch()
+
+
+def test_a_polling_loop_ends_at_the_end_and_continues_after_a_seek(case):
+    consumer, polled = case.open(auto_commit_s=None), []
+    while not consumer.is_stopped:
+        polled += consumer.getmany(LONG_S)
+    assert places(polled) == case.everything
+    consumer.seek(*case.named, 0, 2)
+    assert not consumer.is_stopped
+    assert places(consumer.getmany(LONG_S)) == [(0, 2)]
+
+
+def test_a_loop_that_only_retries_next_batch_cannot_miss_a_stop(case):
+    consumer = case.open(follow=True)
+    consumer.stop()
+    with pytest.raises(TimedOut, match="stopped"):
+        consumer.next_batch(LONG_S)
+    with pytest.raises(Closed, match="is_stopped"):
+        consumer.next_batch(LONG_S)
 
 
 def test_arrow_streams_repeat_until_a_commit(case):
@@ -294,8 +303,8 @@ def test_a_member_cannot_seek_in_the_partition_of_another(case):
 @only_groups
 def test_no_call_takes_partitions_behind_the_back_of_on_assigned(case):
     told = []
-    consumer = case.client.group_consumer(
-        case.topic, case.topic, follow=False, on_assigned=told.extend, auto_commit_s=5
+    consumer = case.client.consumer(
+        case.topic, group=case.topic, follow=False, on_assigned=told.extend, auto_commit_s=5
     )
     assert consumer.end_offsets() == {0: RECORDS, 1: RECORDS}
     with pytest.raises(InvalidArgument, match="callbacks"):
@@ -336,7 +345,7 @@ def test_seek_to_beginning_continues_after_deleted_records(case, clients):
 
 @only_groups
 def test_a_member_with_callbacks_is_told_that_it_cannot_seek_yet(case):
-    consumer = case.client.group_consumer(case.topic, case.topic, on_revoked=list)
+    consumer = case.client.consumer(case.topic, group=case.topic, on_revoked=list)
     with pytest.raises(InvalidArgument, match=r"not assigned yet.*on_assigned"):
         consumer.seek_to_beginning()
     consumer.close()
@@ -374,7 +383,7 @@ def test_a_stream_after_an_abort_begins_at_the_committed_offset(client):
 @pytest.mark.parametrize("read", [streamed_offsets, lambda member: [it.offset for it in member]])
 def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client, read):
     with client.consumer("t", group="g", follow=False, auto_commit_s=5) as consumer:
-        stream = ArrowStream(consumer._source, False, None)
+        stream = ArrowStream(consumer._consumer, False, None)
         assert consumer._background.run(stream.take())
         consumer._background.call(lambda: consumer._member.leave("the test"))
         with pytest.raises(quorumlog.AssignmentLost):
@@ -392,16 +401,45 @@ def test_polars_still_iterates_over_a_member_which_then_commits(client):
 
 
 @pytest.mark.parametrize(
-    ("group", "wrapped", "use"),
+    ("topic", "options", "advice"),
     [
-        (None, "next_batch", lambda consumer: next(consumer.batches())),
-        (None, "seek", lambda consumer: consumer.seek_to_beginning()),
-        ("g", "open", lambda consumer: consumer.__enter__()),
+        *(("t", {name: list}, "pass `group`") for name in ("on_assigned", "on_revoked", "on_lost")),
+        ("t", {"ttl_s": 1}, "pass `group`"),
+        ("t", {"instance": "a"}, "pass `group`"),
+        ("t", {"rejoin_s": 1, "checkpoint": "c"}, "pass `group`"),
+        (["t"], {"partitions": [0]}, "pass the name"),
+        ("t*", {"topic_id": "1"}, "pass the name"),
+        (["t"], {"start": 5}, "use `seek`"),
+        (["t"], {"end": {0: 5}}, "use `seek`"),
+        (["t"], {"group": "g", "partitions": [0]}, "omit partitions"),
+        ("t*", {"group": "g", "key": "k"}, "use a checkpoint"),
     ],
 )
-def test_the_wrappers_of_released_programs_are_still_called(client, group, wrapped, use):
-    consumer = client.consumer("t", group=group)
-    with patch.object(consumer, wrapped, wraps=getattr(consumer, wrapped)) as wrapper:
-        use(consumer)
-    consumer.close()
-    wrapper.assert_called_once()
+def test_an_option_that_cannot_apply_is_refused_with_advice(client, topic, options, advice):
+    with pytest.raises(InvalidArgument, match=advice):
+        client.consumer(topic, **options)
+
+
+def test_a_transaction_needs_a_group(client):
+    consumer = client.consumer("t", checkpoint="c", auto_commit_s=None)
+    with pytest.raises(InvalidArgument, match=r"consumer\(topic, group="):
+        consumer.transaction()
+
+
+def test_the_member_of_an_event_store_needs_a_group(client):
+    with pytest.raises(InvalidArgument, match="group must be a str"):
+        client.event_store("events").group_consumer(None)
+
+
+def test_a_seek_before_the_start_counts_although_another_topic_cannot_be_opened(client):
+    client.create_topic("u")
+    client.append_at("u", 0, 0, [b"a", b"b"])
+    client.commit_checkpoint("u", "c", {0: 0})
+    client.delete_before("u", 0, 1)
+    consumer = client.consumer(["t", "u"], checkpoint="c", follow=False, auto_commit_s=None)
+    consumer.seek("t", 0, 18)
+    consumer.seek("t", 0, 19)
+    with pytest.raises(quorumlog.OffsetOutOfRange):
+        consumer.open()
+    consumer.seek("u", 0, "earliest")
+    assert sorted((each.topic, each.offset) for each in consumer) == [("t", 19), ("u", 1)]

@@ -51,8 +51,8 @@ async def test_followers_get_only_their_records_and_commit_after_the_others():
             for consumer, value in (a, b"a"), (b, b"b"):
                 assert [each.value for each in await consumer.getmany(1)] == [value]
                 await asyncio.sleep(10)
-                assert await consumer.commit() == {0: 5}
-        async with client.multi_topic_consumer(["t"], follow=False, contains="b") as consumer:
+                assert await consumer.commit() == {("t", 0): 5}
+        async with client.consumer(["t"], follow=False, contains="b") as consumer:
             assert [each.offset async for each in consumer] == [3]
         assert sent
         assert b"other" not in b"".join(sent)

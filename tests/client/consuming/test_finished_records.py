@@ -25,7 +25,7 @@ def checkpoint(client, **options):
 
 
 def topics(client, **options):
-    return client.multi_topic_consumer(["in*"], checkpoint="c", **options)
+    return client.consumer(["in*"], checkpoint="c", **options)
 
 
 KINDS = pytest.mark.parametrize("kind", [group, checkpoint, topics])
@@ -89,7 +89,7 @@ async def test_the_other_partitions_of_a_new_checkpoint_keep_their_start(cluster
     await fill(client, "in", 2, 3)
     async with checkpoint(client, start="latest", auto_commit_s=None) as consumer:
         await send(client, "in", [b"new"])
-        assert await consumer.commit(await anext(consumer)) == {0: 4, 1: 3}
+        assert await consumer.commit(await anext(consumer)) == {("in", 0): 4, ("in", 1): 3}
 
 
 @on_nodes(1)
@@ -105,7 +105,7 @@ async def test_neither_a_concurrent_nor_an_automatic_commit_overrides_a_record(c
 @on_nodes(1)
 async def test_records_of_revoked_or_lost_partitions_are_not_committed(cluster, client):
     await fill(client, "in", 2, 2)
-    async with client.group_consumer("in", "g", auto_commit_s=None, ttl_s=1) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None, ttl_s=1) as consumer:
         records = [await anext(consumer) for _ in range(4)]
         async with Reader(client, auto_commit_s=None):
             await consumer.getmany(2)
@@ -141,8 +141,8 @@ def test_a_batch_that_was_left_early_is_delivered_again(client, view):
 
 
 def test_a_poll_that_was_left_early_is_delivered_again(client):
-    with client.group_consumer(
-        "in", "g", auto_commit_s=5, on_revoked=lambda _: consumer.commit()
+    with client.consumer(
+        "in", group="g", auto_commit_s=5, on_revoked=lambda _: consumer.commit()
     ) as consumer:
         consumer.getmany(10, 2)
         for _ in consumer.getmany(10):
@@ -152,8 +152,8 @@ def test_a_poll_that_was_left_early_is_delivered_again(client):
 
 def test_a_close_after_an_exception_calls_on_revoked_before_it_commits(client):
     seen = []
-    consumer = client.group_consumer(
-        "in", "g", auto_commit_s=5, on_revoked=lambda _: seen.append(committed(client))
+    consumer = client.consumer(
+        "in", group="g", auto_commit_s=5, on_revoked=lambda _: seen.append(committed(client))
     )
     with suppress(SystemExit), closing(consumer):
         list(islice(consumer, 4))
@@ -176,7 +176,7 @@ def test_no_close_commits_unless_on_revoked_has_returned(client, end):
         raise LookupError
 
     with quorumlog.connect("memory:finished") as own, suppress(LookupError):
-        consumer = own.group_consumer("in", "g", auto_commit_s=3600, on_revoked=flush)
+        consumer = own.consumer("in", group="g", auto_commit_s=3600, on_revoked=flush)
         list(islice(consumer, 4))
         end(own, consumer)
     assert committed(client) == 0
@@ -229,11 +229,11 @@ BOTH_WAYS = r"consumer.work\(handler\).*auto_commit_s=None.*consumer.commit\(rec
 
 
 def member(client, **options):
-    return client.group_consumer(["in"], "g", **options)
+    return client.consumer(["in"], group="g", **options)
 
 
 def member_of_topics(client, **options):
-    return client.multi_topic_consumer(["in*"], group="g", **options)
+    return client.consumer(["in*"], group="g", **options)
 
 
 ALL_KINDS = pytest.mark.parametrize("kind", [group, checkpoint, topics, member, member_of_topics])

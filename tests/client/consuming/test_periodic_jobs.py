@@ -30,7 +30,7 @@ def fail(partitions):
 
 
 def test_a_job_that_commits_its_batch_advances(client):
-    with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         batch = consumer.next_batch()
         assert batch.values() == [b"1"] * 5
         consumer.commit(batch)
@@ -45,8 +45,8 @@ def test_a_close_after_the_loop_of_another_thread_calls_back_and_commits(client,
                 has_all.set()
 
     has_all, seen = threading.Event(), []
-    consumer = client.group_consumer(
-        "in", "g", auto_commit_s=3600, on_revoked=lambda _: seen.append(committed(client))
+    consumer = client.consumer(
+        "in", group="g", auto_commit_s=3600, on_revoked=lambda _: seen.append(committed(client))
     )
     with ThreadPoolExecutor(1) as pool:
         reading = pool.submit(read)
@@ -60,7 +60,7 @@ def test_a_close_after_the_loop_of_another_thread_calls_back_and_commits(client,
 
 
 def test_a_callback_that_fails_in_the_closing_thread_warns_and_commits_nothing(client):
-    consumer = client.group_consumer("in", "g", auto_commit_s=3600, on_revoked=fail)
+    consumer = client.consumer("in", group="g", auto_commit_s=3600, on_revoked=fail)
     with ThreadPoolExecutor(1) as pool:
         list(pool.map(next, [consumer] * 3))
     with pytest.warns(RuntimeWarning, match="repeat") as caught:
@@ -71,7 +71,7 @@ def test_a_callback_that_fails_in_the_closing_thread_warns_and_commits_nothing(c
 
 def test_a_job_that_reads_until_a_timeout_calls_back_and_commits(client):
     revoked = []
-    consumer = client.group_consumer("in", "g", auto_commit_s=3600, on_revoked=revoked.extend)
+    consumer = client.consumer("in", group="g", auto_commit_s=3600, on_revoked=revoked.extend)
     with suppress(TimedOut), consumer:
         consumer.next_batch()
         consumer.next_batch(0.01)
@@ -83,7 +83,7 @@ import sys, threading, quorumlog
 from contextlib import suppress
 
 def never_calls_back(client):
-    consumer = client.group_consumer("in", "g", auto_commit_s=3600, on_revoked=print)
+    consumer = client.consumer("in", group="g", auto_commit_s=3600, on_revoked=print)
     next(consumer), next(consumer)
     client.close()
 
@@ -93,7 +93,7 @@ def loses_an_output(client):
     raise ZeroDivisionError  # a normal close raises instead of warning
 
 def is_correct(client):
-    with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         consumer.commit(consumer.next_batch())
 
 def run():

@@ -39,7 +39,7 @@ async def test_a_consumer_stops_before_its_end(end: object, expected: int, follo
     ):
         values = [record.value async for record in consumer]
         assert consumer.position(0) == expected
-        assert await consumer.commit() == {0: expected}
+        assert await consumer.commit() == {("t", 0): expected}
     assert values == [f"{number}".encode() for number in range(expected)]
 
 
@@ -132,7 +132,7 @@ def test_next_batch_of_a_synchronous_consumer_has_a_timeout() -> None:
 
 
 @simulated
-async def test_a_multi_topic_consumer_reads_and_commits_all_topics(monkeypatch) -> None:
+async def test_a_consumer_of_several_topics_reads_and_commits_all_topics(monkeypatch) -> None:
     monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 10)
     monkeypatch.setattr("quorumlog.client.consuming.consumer.FILL_RECORDS", 10)
     cluster = HookedCluster(nodes=1)
@@ -140,26 +140,26 @@ async def test_a_multi_topic_consumer_reads_and_commits_all_topics(monkeypatch) 
     filled(cluster.add_topic("b")[0], batches=2)
     cluster.add_topic("c")
     async with client_of(cluster) as client:
-        async with client.multi_topic_consumer(
+        async with client.consumer(
             ["a", "b", "c"], follow=False, checkpoint="w", auto_commit_s=None
         ) as consumer:
-            assert consumer.partitions == {"a": (0, 1), "b": (0,), "c": (0,)}
+            assert consumer.assignment == [("a", 0), ("a", 1), ("b", 0), ("c", 0)]
             batches = [await consumer.next_batch() for _ in range(4)]
-            assert [batch and batch.topic for batch in batches] == ["a", "b", "a", "b"]
+            assert [batch.topic for batch in batches] == ["a", "b", "a", "b"]
             record = await anext(consumer)
             assert (record.topic, record.partition, record.offset) == ("a", 1, 20)
             assert consumer.position("a", 1) == 21
-            assert await consumer.commit() == {"a": {0: 0, 1: 21}, "b": {0: 20}, "c": {0: 0}}
+            assert await consumer.commit() == {("a", 0): 0, ("a", 1): 21, ("b", 0): 20, ("c", 0): 0}
             await consumer.seek("b", 0, 15)
             rest = [record async for record in consumer]
             assert [each.offset for each in rest if each.topic == "b"] == list(range(15, 20))
             assert [each.offset for each in rest if each.topic == "a"] == list(range(21, 100))
             with pytest.raises(InvalidArgument):
                 consumer.position("d", 0)
-        async with client.multi_topic_consumer(["a", "b"], checkpoint="w") as consumer:
+        async with client.consumer(["a", "b"], checkpoint="w") as consumer:
             assert (consumer.position("a", 1), consumer.position("b", 0)) == (21, 20)
         with pytest.raises(UnknownTopic):
-            await client.multi_topic_consumer(["a", "missing"]).open()
+            await client.consumer(["a", "missing"]).open()
 
 
 @simulated
@@ -171,9 +171,7 @@ async def test_a_checkpoint_with_deleted_records_is_an_error_with_topic_and_part
     async with client_of(cluster) as client:
         await client.commit_checkpoint("b", "w", {0: 5})
         await client.delete_before("b", 0, 50)
-        consumer = client.multi_topic_consumer(
-            ["a", "b"], checkpoint="w", follow=False, auto_commit_s=None
-        )
+        consumer = client.consumer(["a", "b"], checkpoint="w", follow=False, auto_commit_s=None)
         with pytest.raises(OffsetOutOfRange) as failure:
             await anext(consumer)
         assert (failure.value.topic, failure.value.partition) == ("b", 0)
@@ -189,16 +187,16 @@ def test_a_synchronous_client_reads_several_topics() -> None:
         for topic in ("a", "b"):
             with client.producer(topic, codec=JSON) as producer:
                 producer.send_many([{"topic": topic, "number": number} for number in range(5)])
-        with client.multi_topic_consumer(
+        with client.consumer(
             ["a", "b"], end="latest", checkpoint="w", codec=JSON, auto_commit_s=None
         ) as consumer:
             first = next(consumer)
             assert first.value == {"topic": first.topic, "number": 0}
-            assert consumer.commit()[first.topic] == {0: 1}
+            assert consumer.commit()[first.topic, 0] == 1
             assert len(list(consumer)) == 9
             consumer.seek("b", 0, 3)
             assert [record.value["number"] for record in consumer] == [3, 4]
-            assert consumer.commit() == {"a": {0: 5}, "b": {0: 5}}
+            assert consumer.commit() == {("a", 0): 5, ("b", 0): 5}
 
 
 @simulated

@@ -66,7 +66,7 @@ def test_successors_repeated_commits_and_other_names_do_not_warn() -> None:
                 async with client.consumer(TOPIC, checkpoint="c", auto_commit_s=None) as consumer:
                     await step(consumer)
                     await step(other)
-                    await consumer.commit_positions({0: 0})
+                    await consumer._mode._topics[TOPIC].commit("c", {0: 0}, rewind=False)
                     await client.commit_checkpoint(TOPIC, "c", {0: 1})
                     await step(consumer)
             # The first leader does not see the first commit of the next consumer.
@@ -88,7 +88,8 @@ def test_a_late_commit_of_the_predecessor_does_not_warn() -> None:
             )
             await step(first)
             await step(second)
-            first._committer.predecessors.clear()  # it has ended, and gets no response
+            # It has ended, and gets no response.
+            first._mode._topics[TOPIC]._committer.predecessors.clear()
             await step(first)
             await step(second)
 

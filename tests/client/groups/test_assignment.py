@@ -44,7 +44,7 @@ async def test_a_member_without_partitions_gets_some_later(cluster, client):
 async def test_a_handler_of_an_hour_keeps_its_partition(cluster, client):
     cluster.loop.end_s += 3600
     await fill(client, "in", 2, 1)
-    async with client.group_consumer("in", "g", ttl_s=times(1, 10), auto_commit_s=5) as slow:
+    async with client.consumer("in", group="g", ttl_s=times(1, 10), auto_commit_s=5) as slow:
         await anext(slow)
         async with Reader(client) as other:
             await asyncio.sleep(times(10, 3600))
@@ -127,7 +127,7 @@ async def test_a_paused_member_cannot_move_positions_and_joins_again(cluster, cl
 
     async def read(own):
         options = {"auto_commit_s": None, "ttl_s": 1, "on_lost": events.append}
-        consumer = own.group_consumer("in", "g", **options)
+        consumer = own.consumer("in", group="g", **options)
         events.append((await anext(consumer)).offset)
         await asyncio.sleep(0.5)
         with pytest.raises(AssignmentLost):
@@ -155,10 +155,10 @@ async def test_a_member_returns_no_record_after_the_shortest_lease_has_ended(clu
     await fill(client, "in", 1, 3)
     async with (
         new_client(cluster, "member", clock=clock) as own,
-        own.group_consumer("in", "g", ttl_s=0.2, on_lost=lost.append, auto_commit_s=5) as consumer,
+        own.consumer("in", group="g", ttl_s=0.2, on_lost=lost.append, auto_commit_s=5) as consumer,
     ):
         await anext(consumer)
-        lease = consumer.member._lease
+        lease = consumer._member._lease
         blocked_s += lease.remaining_s - 0.26 * lease.ttl_s - member._RENEWAL_S
         await anext(consumer)
         assert not lost
@@ -244,8 +244,8 @@ async def test_a_replay_waits_for_the_partitions_of_a_killed_member(
         await asyncio.sleep(2)
         assert await positions(client) == [1] * partitions
         process.kill()
-        async with client.group_consumer(
-            "in", "g", instance=instance, follow=False, auto_commit_s=5
+        async with client.consumer(
+            "in", group="g", instance=instance, follow=False, auto_commit_s=5
         ) as member:
             assert await replayed(member) == [(each, 0) for each in range(partitions)]
 
@@ -255,7 +255,7 @@ async def test_a_replay_waits_for_its_share_of_the_partitions_of_a_running_membe
     await fill(client, "in", 4, 1)
     async with Reader(client) as other:
         await until(lambda: len(other.seen) == 4)
-        async with client.group_consumer("in", "g", auto_commit_s=5) as member:
+        async with client.consumer("in", group="g", auto_commit_s=5) as member:
             await member.seek_to_beginning()
             assert len(member.assignment) == 2
             assert [(await anext(member)).offset for _ in range(2)] == [0, 0]
@@ -266,10 +266,10 @@ async def test_a_replay_waits_for_its_share_of_the_partitions_of_a_running_membe
 async def test_a_replay_without_any_partition_is_refused(cluster, client, partitions):
     """The other member needs the only partition, or keeps both while it handles a record."""
     await fill(client, "in", partitions, 1)
-    async with client.group_consumer("in", "g", auto_commit_s=5) as other:
+    async with client.consumer("in", group="g", auto_commit_s=5) as other:
         for _ in range(partitions):
             await anext(other)
-        async with client.group_consumer("in", "g") as member:
+        async with client.consumer("in", group="g") as member:
             with pytest.raises(InvalidArgument, match=r"other members have.*on_assigned"):
                 await member.seek_to_beginning()
 
@@ -314,7 +314,7 @@ async def test_a_callback_that_raises_or_is_cancelled_is_called_again(cluster, c
 
     calls = []
     await fill(client, "in", 1, 1)
-    async with client.group_consumer("in", "g", on_assigned=assigned, auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", on_assigned=assigned, auto_commit_s=5) as consumer:
         with pytest.raises(TimeoutError, match="of the callback"):
             await consumer.getmany(5)
         with pytest.raises(TimeoutError):
@@ -356,8 +356,8 @@ async def test_wrong_arguments_are_refused_and_create_nothing(cluster, client):
     for wrong in (
         {"group": "a/b"},
         {"group": "x" * 101},
-        {"topics": []},
-        {"topics": [1]},
+        {"topic": []},
+        {"topic": [1]},
         {"start": "first"},
         {"auto_commit_s": 0},
         {"auto_commit_s": "1"},
@@ -369,7 +369,7 @@ async def test_wrong_arguments_are_refused_and_create_nothing(cluster, client):
         {"codec": "json"},
     ):
         with pytest.raises(InvalidArgument):
-            client.group_consumer(**{"topics": "t", "group": "g"} | wrong)
+            client.consumer(**{"topic": "t", "group": "g"} | wrong)
     with pytest.raises(InvalidArgument, match="omit"):
         client.consumer("t", group="g", checkpoint="c")
     for opening in (client.consumer("missing", group="g"), client.queue("missing", "g")):

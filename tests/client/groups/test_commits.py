@@ -36,7 +36,7 @@ async def test_automatic_commits_never_pass_what_the_program_is_processing(clust
         ("many", lambda consumer: consumer.getmany(5, max_records=2), 2),
     ):
         with suppress(KeyError):
-            async with client.group_consumer("in", group, auto_commit_s=0.1) as consumer:
+            async with client.consumer("in", group=group, auto_commit_s=0.1) as consumer:
                 for expected in (0, first):
                     await read(consumer)
                     await asyncio.sleep(0.3)
@@ -67,8 +67,8 @@ async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, c
     for group, position in (("cancelled", 1), ("running", 1), ("buffering", 0)):
         seen, revoked = [], []
         on_revoked = revoked.append if group == "buffering" else None
-        async with client.group_consumer(
-            "in", group, on_revoked=on_revoked, auto_commit_s=5
+        async with client.consumer(
+            "in", group=group, on_revoked=on_revoked, auto_commit_s=5
         ) as consumer:
             task = asyncio.create_task(read(consumer, seen))
             await until(lambda seen=seen: len(seen) == 2)
@@ -92,7 +92,7 @@ async def test_a_close_calls_back_for_a_reader_that_was_cancelled(cluster, clien
 
     await two_batches(client)
     buffer, stored = [], []
-    async with client.group_consumer("in", "g", on_revoked=flush, auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", on_revoked=flush, auto_commit_s=5) as consumer:
         task = asyncio.create_task(read())
         await until(lambda: len(buffer) == 2)
         task.cancel()
@@ -109,7 +109,7 @@ async def test_closing_from_another_task_commits_and_ends_the_iteration(cluster,
 
     await two_batches(client)
     seen, revoked = [], []
-    consumer = client.group_consumer("in", "g", on_revoked=revoked.append, auto_commit_s=5)
+    consumer = client.consumer("in", group="g", on_revoked=revoked.append, auto_commit_s=5)
     task = asyncio.create_task(read())
     await until(lambda: len(seen) == 6)
     await consumer.close()
@@ -125,7 +125,7 @@ async def test_closing_twice_at_once_calls_the_callback_once_and_lets_it_commit(
         commits.append(await consumer.commit())
 
     await two_batches(client)
-    commits, consumer = [], client.group_consumer("in", "g", auto_commit_s=None, on_revoked=revoked)
+    commits, consumer = [], client.consumer("in", group="g", auto_commit_s=None, on_revoked=revoked)
     await asyncio.gather(consumer.getmany(5), consumer.open())
     await consumer.getmany()
     await asyncio.gather(consumer.close(), consumer.close())
@@ -220,8 +220,8 @@ async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster,
 @on_nodes(1)
 async def test_a_member_reports_a_dead_cluster_and_then_continues_at_its_commit(cluster, client):
     await two_batches(client)
-    async with client.group_consumer(
-        "in", "g", ttl_s=1, retry_timeout_s=3, auto_commit_s=5
+    async with client.consumer(
+        "in", group="g", ttl_s=1, retry_timeout_s=3, auto_commit_s=5
     ) as consumer:
         await consumer.commit(await consumer.next_batch())
         await consumer.next_batch()
@@ -243,7 +243,7 @@ def test_a_close_that_cannot_call_back_says_that_it_commits_nothing(caplog):
         with client.producer("in") as producer:
             producer.send_many([b"a", b"b"])
         for group, count in (("finished-none", 1), ("finished-one", 2)):
-            consumer = client.group_consumer("in", group, auto_commit_s=600, on_revoked=print)
+            consumer = client.consumer("in", group=group, auto_commit_s=600, on_revoked=print)
             with ThreadPoolExecutor(1) as reader, consumer:
                 for _ in range(count):
                     reader.submit(next, consumer).result()

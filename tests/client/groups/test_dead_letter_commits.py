@@ -37,7 +37,7 @@ def hold_commits(patch):
 
 async def die_before_the_commit(cluster, monkeypatch):
     async def main(own):
-        await own.group_consumer("in", "g", ttl_s=1).work(reject, dead_letter_topic="dead")
+        await own.consumer("in", group="g", ttl_s=1).work(reject, dead_letter_topic="dead")
 
     with monkeypatch.context() as patch:
         hold_commits(patch)
@@ -128,7 +128,7 @@ async def test_kills_and_redrives_leave_each_input_with_one_output(cluster, clie
 
     def paying(failure_share):
         async def main(own):
-            consumer = own.group_consumer("in", "g", ttl_s=1, follow=bool(failure_share))
+            consumer = own.consumer("in", group="g", ttl_s=1, follow=bool(failure_share))
 
             async def pay(record):
                 if rng.random() < failure_share:
@@ -141,7 +141,7 @@ async def test_kills_and_redrives_leave_each_input_with_one_output(cluster, clie
 
         return main
 
-    async with client.group_consumer("in", "g") as first:
+    async with client.consumer("in", group="g") as first:
         await first.open()
     for life in range(25):
         async with in_process(cluster, paying(0.6), f"p{life}"):
@@ -174,7 +174,7 @@ async def test_a_round_that_a_running_member_abandons_holds_up_no_redrive(
         return await place_of(*arguments)
 
     monkeypatch.setattr(LetterCounter, "place_of", late)
-    async with client.group_consumer("in", "g") as consumer:
+    async with client.consumer("in", group="g") as consumer:
         task = asyncio.create_task(consumer.work(reject, dead_letter_topic="dead"))
         await asyncio.sleep(1.5)
         if cause == "seek":
@@ -208,10 +208,10 @@ async def test_a_dead_letter_above_a_pending_output_ends_when_its_record_is_repe
                 raise Reject
             await producer.submit(b"output")
 
-        consumer = own.group_consumer("in", "g", ttl_s=1)
+        consumer = own.consumer("in", group="g", ttl_s=1)
         await consumer.work(handle, dead_letter_topic="dead", concurrency=2)
 
-    async with client.group_consumer("in", "g") as first:
+    async with client.consumer("in", group="g") as first:
         await first.open()
     async with in_process(cluster, main):
         await asyncio.sleep(12)
@@ -236,7 +236,7 @@ async def test_a_redriven_record_says_so_and_is_otherwise_the_same(cluster, clie
             raise KeyError
 
     for _ in range(2):
-        async with client.group_consumer("in", "g", follow=False, codec=JSON) as consumer:
+        async with client.consumer("in", group="g", follow=False, codec=JSON) as consumer:
             await consumer.work(handle, dead_letter_topic="dead", max_attempts=2)
         await client.group("g").redrive("in")
     first, *_, last = got

@@ -93,7 +93,7 @@ async def test_dead_letters_that_nobody_has_counted_are_counted_once(cluster, cl
     await fill(client, "in", 1, 5)
     await run(client, reject)
     await client.group("g").delete()
-    async with client.group_consumer("in", "g", start="latest", follow=False) as consumer:
+    async with client.consumer("in", group="g", start="latest", follow=False) as consumer:
         await consumer.work(reject, dead_letter_topic="dead")
     assert await figures(client) == ({"in": 5}, 0)
     older = {**(await records_of(client, "dead"))[0].headers, headers.ORIGIN_OFFSET: b"9"}
@@ -190,7 +190,7 @@ async def test_a_transaction_commits_its_redriven_record(cluster, client):
     await client.group("g").redrive("in")
 
     async def main(own):
-        consumer = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1)
+        consumer = own.consumer("in", group="g", auto_commit_s=60, ttl_s=1)
 
         async def handle(record):
             async with consumer.transaction() as outputs:
@@ -241,7 +241,7 @@ async def test_a_redriven_record_that_ends_the_work_is_there_for_the_next_one(cl
         if got == [0, 1]:
             raise KeyError
 
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.consumer("in", group="g", follow=False) as consumer:
         with pytest.raises(KeyError):
             await consumer.work(handle)
         await consumer.work(handle)

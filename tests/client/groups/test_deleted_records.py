@@ -7,11 +7,11 @@ from quorumlog import OffsetOutOfRange
 
 BOUNDED = {
     "group": lambda client, **options: client.consumer("in", group="g", follow=False, **options),
-    "group of topics": lambda client, **options: client.group_consumer(
-        ["idle", "in"], "g", follow=False, **options
+    "group of topics": lambda client, **options: client.consumer(
+        ["idle", "in"], group="g", follow=False, **options
     ),
-    "group of a prefix": lambda client, **options: client.group_consumer(
-        "i*", "g", follow=False, **options
+    "group of a prefix": lambda client, **options: client.consumer(
+        "i*", group="g", follow=False, **options
     ),
     "checkpoint": lambda client, **options: client.consumer(
         "in", checkpoint="g", follow=False, **options
@@ -19,10 +19,10 @@ BOUNDED = {
     "checkpoint with an end": lambda client, **options: client.consumer(
         "in", checkpoint="g", end="latest", **options
     ),
-    "checkpoint of topics": lambda client, **options: client.multi_topic_consumer(
+    "checkpoint of topics": lambda client, **options: client.consumer(
         ["idle", "in"], checkpoint="g", follow=False, **options
     ),
-    "checkpoint of a prefix": lambda client, **options: client.multi_topic_consumer(
+    "checkpoint of a prefix": lambda client, **options: client.consumer(
         ["i*"], checkpoint="g", follow=False, **options
     ),
 }
@@ -87,7 +87,7 @@ def test_a_seek_accepts_the_loss_for_later_runs(client, read):
     send(client, 10)
     client.delete_before("in", 1, 10)
     assert deleted(client) == [0, 10]
-    with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
+    with client.consumer("in", group="g", follow=False, auto_commit_s=5) as consumer:
         with pytest.raises(OffsetOutOfRange):
             read(consumer)
         consumer.seek("in", 1, "earliest")

@@ -15,7 +15,7 @@ from support.waiting import wait_for
 @on_nodes(1)
 async def test_a_member_leaves_after_its_regular_commit(cluster, client, auto_commit_s, position):
     await fill(client, "in", 1, 5)
-    consumer = client.group_consumer("in", "g", auto_commit_s=auto_commit_s)
+    consumer = client.consumer("in", group="g", auto_commit_s=auto_commit_s)
     for _ in range(3):
         await anext(consumer)
     del consumer

@@ -90,7 +90,7 @@ def test_only_a_member_of_the_topic_that_joins_meanwhile_stops_the_drop(topic, m
     @on_nodes(1)
     async def test(cluster, client):
         await leave_old_topic(client)
-        read, late = StoredGroup.read, client.group_consumer(topic, "g")
+        read, late = StoredGroup.read, client.consumer(topic, group="g")
 
         async def read_then_join(table):
             stored = await read(table)

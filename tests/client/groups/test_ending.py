@@ -160,16 +160,16 @@ async def test_an_async_close_never_commits_the_last_record(client, error):
 
 
 def test_a_callback_does_not_commit_the_unfinished_record(client):
-    consumer = client.group_consumer(
-        "in", "g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
+    consumer = client.consumer(
+        "in", group="g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
     )
     catches(consumer)
     assert committed(client) == 3
 
 
 def test_a_callback_does_not_undo_the_commit_of_the_last_record(client):
-    consumer = client.group_consumer(
-        "in", "g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
+    consumer = client.consumer(
+        "in", group="g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
     )
     with consumer:
         consumer.commit(next(consumer))
@@ -247,8 +247,8 @@ def test_a_group_reads_to_the_end_that_it_had_when_it_was_opened(client):
 @pytest.mark.parametrize("auto_commit_s", [3600, None])
 async def test_members_without_follow_share_the_records_and_all_end(client, auto_commit_s):
     async def read():
-        consumer = async_client.group_consumer(
-            "many", "g", follow=False, auto_commit_s=auto_commit_s
+        consumer = async_client.consumer(
+            "many", group="g", follow=False, auto_commit_s=auto_commit_s
         )
         async with consumer:
             await joined.wait()

@@ -46,7 +46,7 @@ async def join_as_older(client):
 async def test_members_that_deliver_nothing_keep_the_ranges(cluster, client):
     await prepare(client)
     await leave_ranges(client)
-    async with client.group_consumer("in", "g") as consumer:
+    async with client.consumer("in", group="g") as consumer:
         await consumer.end_offsets()
     assert offsets_of(await run(client)) == [WAITING]
 
@@ -58,7 +58,7 @@ async def test_a_loop_ends_them_before_its_first_record(cluster, client, commits
     await leave_ranges(client, failing_at(6))
 
     async def main(own):
-        consumer = own.group_consumer("in", "g", auto_commit_s=None, ttl_s=1)
+        consumer = own.consumer("in", group="g", auto_commit_s=None, ttl_s=1)
         async for record in consumer:
             if commits:
                 await consumer.commit(record)
@@ -83,7 +83,7 @@ async def test_a_loop_gets_no_record_until_they_have_ended(cluster, client, monk
         return await real(*arguments)
 
     monkeypatch.setattr(Member, "_commit_repetition", commit)
-    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         assert (await anext(consumer)).offset == WAITING
     assert (outages, offsets_of(await run(client))) == ([], ALL[WAITING:])
 
@@ -91,7 +91,7 @@ async def test_a_loop_gets_no_record_until_they_have_ended(cluster, client, monk
 @on_nodes(1)
 async def test_a_loop_after_the_work_of_the_same_consumer_ends_them(cluster, client):
     await prepare(client)
-    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         task = asyncio.create_task(consumer.work(waiting_at(WAITING), concurrency=4))
         await asyncio.sleep(2)
         task.cancel()
@@ -109,7 +109,7 @@ async def test_a_seek_ends_them_before_the_record_that_it_repeats(cluster, clien
         async def assigned(_):
             await consumer.seek(0, 1)
 
-        consumer = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1, on_assigned=assigned)
+        consumer = own.consumer("in", group="g", auto_commit_s=60, ttl_s=1, on_assigned=assigned)
 
         async def handle(record):
             await asyncio.sleep(100 * (record.offset == 3))
@@ -127,7 +127,7 @@ async def test_work_commits_a_seek_back_before_it_repeats_a_record(cluster, clie
     await run(client)
 
     async def main(own):
-        consumer = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1)
+        consumer = own.consumer("in", group="g", auto_commit_s=60, ttl_s=1)
         await consumer.seek(0, 4)
 
         async def handle(record):
@@ -145,7 +145,7 @@ async def test_a_commit_of_an_earlier_record_stores_none(cluster, client):
     await prepare(client)
 
     async def main(own):
-        consumer, got = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1), []
+        consumer, got = own.consumer("in", group="g", auto_commit_s=60, ttl_s=1), []
 
         async def handle(record):
             await waiting_at(WAITING)(record)
@@ -166,7 +166,7 @@ async def test_they_do_not_count_if_an_older_member_may_have_had_the_partition(
     cluster, client, joins_first
 ):
     await prepare(client)
-    async with client.group_consumer("in", "g") as consumer:
+    async with client.consumer("in", group="g") as consumer:
         await consumer.open()
     older = await join_as_older(client) if joins_first else None
     await leave_ranges(client)
@@ -177,7 +177,7 @@ async def test_they_do_not_count_if_an_older_member_may_have_had_the_partition(
 @on_nodes(1)
 async def test_they_count_again_once_the_last_older_member_has_left(cluster, client):
     await prepare(client)
-    async with client.group_consumer("in", "g") as first:
+    async with client.consumer("in", group="g") as first:
         await first.end_offsets()
         older = await join_as_older(client)
         async with working(client, waiting_at(WAITING), concurrency=4):
@@ -194,7 +194,7 @@ async def test_simultaneous_joins_do_not_make_each_other_repeat(cluster, client,
     await leave_ranges(client)
     attempts, real = [], joining.next_generation
     monkeypatch.setattr(joining, "next_generation", lambda it: attempts.append(1) or real(it))
-    members = [client.group_consumer("in", "g") for _ in range(10)]
+    members = [client.consumer("in", group="g") for _ in range(10)]
     await asyncio.gather(*(each.open() for each in members))
     await asyncio.gather(*(each.close() for each in members))
     assert (len(attempts), offsets_of(await run(client))) == (10, [WAITING])

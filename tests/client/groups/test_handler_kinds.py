@@ -160,8 +160,8 @@ def test_callback_of_a_group_in_a_thread_that_does_not_run_is_refused(node, kind
     with (
         Client(node.address) as client,
         pytest.raises(InvalidArgument, match=r"`async`|`yield`"),
-        client.group_consumer(
-            "in", "other", on_assigned=KINDS[kind](print), auto_commit_s=5
+        client.consumer(
+            "in", group="other", on_assigned=KINDS[kind](print), auto_commit_s=5
         ) as consumer,
     ):
         next(consumer)
@@ -172,8 +172,8 @@ def test_callback_of_a_group_in_a_task(node, kind):
     async def read():
         async with (
             AsyncClient(node.address) as client,
-            client.group_consumer(
-                "in", "other", on_assigned=KINDS[kind](calls.append), auto_commit_s=5
+            client.consumer(
+                "in", group="other", on_assigned=KINDS[kind](calls.append), auto_commit_s=5
             ) as consumer,
         ):
             await anext(consumer)

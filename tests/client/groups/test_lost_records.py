@@ -18,7 +18,7 @@ async def store_position(cluster, client, table: str, offset: int) -> None:
 
 async def read_all(client) -> None:
     await fill(client, "in", 1, 3)
-    async with client.group_consumer("in", "g", auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
         assert len(await consumer.getmany(5)) == 3
         await consumer.commit()
 
@@ -47,7 +47,7 @@ async def test_a_group_beyond_the_end_raises_until_a_new_leader_moves_it_back(cl
     await read_all(client)
     await store_position(cluster, client, "quorumlog-group.g", 10)
     with pytest.raises(OffsetOutOfRange, match="offset 10"):
-        async with client.group_consumer("in", "g", auto_commit_s=5) as consumer:
+        async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
             await consumer.getmany(5)
     await send(client, "in", [b"x"])
     await fail_leader(cluster, "quorumlog-group.g")
@@ -95,7 +95,7 @@ async def test_a_position_among_compacted_records_is_not_reported(cluster, clien
             await producer.send(b"v", key=b"k")
             await producer.flush()
             if number == 0:
-                async with client.group_consumer("in", "g", auto_commit_s=5) as consumer:
+                async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
                     await consumer.getmany(5)
                     await consumer.commit()
                 await asyncio.sleep(6)

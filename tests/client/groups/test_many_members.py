@@ -77,7 +77,7 @@ async def test_a_member_takes_over_from_one_that_died_while_it_stored_the_start(
 @on_nodes(1)
 async def test_each_member_learns_why_the_start_cannot_be_stored(cluster, client):
     await fill(client, "in", 1, 3)
-    consumers = [client.group_consumer("in", "g", start=9) for _ in range(5)]
+    consumers = [client.consumer("in", group="g", start=9) for _ in range(5)]
     errors = await asyncio.gather(*(each.open() for each in consumers), return_exceptions=True)
     assert {type(each) for each in errors} == {OffsetOutOfRange}
     async with Reader(client, start=2) as reader:

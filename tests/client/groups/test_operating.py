@@ -16,7 +16,7 @@ from support.waiting import until
 async def test_describe_has_members_and_the_lag_in_records_and_seconds(cluster, client):
     await fill(client, "in", 1, 4)
     await asyncio.sleep(5)
-    async with client.group_consumer("in", "g", instance="a", auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", instance="a", auto_commit_s=5) as consumer:
         await anext(consumer)
         await consumer.commit()
         info = await client.group("g").describe()

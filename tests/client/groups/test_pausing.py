@@ -6,7 +6,7 @@ import random
 import pytest
 
 import quorumlog
-from quorumlog import InvalidArgument
+from quorumlog import Closed, InvalidArgument
 from support.coordinators import on_nodes
 from support.group_members import Reader, fill, positions, send
 from support.waiting import until
@@ -15,10 +15,10 @@ KINDS = {
     "plain": lambda client, **options: client.consumer(
         "in", checkpoint="c", auto_commit_s=None, **options
     ),
-    "several": lambda client, **options: client.multi_topic_consumer(
+    "several": lambda client, **options: client.consumer(
         ["in"], checkpoint="c", auto_commit_s=None, **options
     ),
-    "group": lambda client, **options: client.group_consumer("in", "g", auto_commit_s=5, **options),
+    "group": lambda client, **options: client.consumer("in", group="g", auto_commit_s=5, **options),
 }
 
 
@@ -33,7 +33,7 @@ async def test_a_pause_within_a_batch_keeps_its_rest_and_commits_before_it(clust
         async with create(client) as consumer:
             first = (await anext(consumer)).partition
             consumer.pause(*place(kind, first))
-            assert consumer.paused in [(first,), {"in": (first,)}, [("in", first)]]
+            assert consumer.paused == [("in", first)]
             assert [each.partition for each in await consumer.getmany(1)] == [1 - first] * 3
             assert await consumer.getmany(1) == []
             await consumer.commit()
@@ -61,7 +61,8 @@ async def test_a_bounded_read_ends_only_after_its_paused_records(cluster, client
     consumer.resume(0)
     assert (await anext(consumer)).offset == 1
     consumer.pause()
-    assert await consumer.next_batch(1) is None
+    with pytest.raises(Closed, match="reached its end"):
+        await consumer.next_batch(1)
 
 
 @on_nodes(1)

@@ -18,8 +18,8 @@ def frequent_searches(monkeypatch):
 
 def both(client, topics=("in.*",), **options):
     return (
-        client.multi_topic_consumer(topics, checkpoint="c", auto_commit_s=None, **options),
-        client.group_consumer(topics, "g", auto_commit_s=5, **options),
+        client.consumer(topics, checkpoint="c", auto_commit_s=None, **options),
+        client.consumer(topics, group="g", auto_commit_s=5, **options),
     )
 
 
@@ -45,7 +45,7 @@ async def test_later_topics_are_read_from_their_first_record_also_after_a_restar
         await consumer.close()
     await fill(client, "in.b", 1, 1)
     await expect(both(client, start="latest"), ("in.b", 0))
-    bounded = client.multi_topic_consumer(["in*", "o*"], follow=False)
+    bounded = client.consumer(["in*", "o*"], follow=False)
     assert sorted([each.topic async for each in bounded]) == ["in.a", "in.b", "in.old", "other"]
 
 
@@ -94,9 +94,9 @@ async def test_members_share_new_topics_and_lose_no_other_partition(cluster, cli
 @on_nodes(1)
 async def test_an_outdated_list_drops_no_topic(cluster, client):
     await fill(client, "in.a", 1, 1)
-    consumer = client.multi_topic_consumer(["in.*"])
+    consumer = client.consumer(["in.*"])
     await anext(consumer)
-    consumer._finder._list_topics = lambda: asyncio.sleep(0, [])
+    consumer._mode._finder._list_topics = lambda: asyncio.sleep(0, [])
     assert await consumer.getmany(2) == []
     await send(client, "in.a", [b""])
     assert (await anext(consumer)).offset == 1
@@ -118,13 +118,13 @@ async def test_wrong_prefixes_and_a_closed_client(monkeypatch):
     async with quorumlog.connect_async("memory:") as client:
         await client.create_topic("a")
         with pytest.raises(InvalidArgument, match="longer prefix"):
-            await client.group_consumer("a*", "g").open()
+            await client.consumer("a*", group="g").open()
         with pytest.raises(InvalidArgument, match="not a valid"):
-            client.multi_topic_consumer(["^a.*"])
-        with pytest.raises(InvalidArgument, match="multi_topic_consumer"):
-            client.consumer("a*")
-        waiting = asyncio.create_task(client.multi_topic_consumer(["b*"]).next_batch())
-        assert await client.multi_topic_consumer(["b*"], follow=False).next_batch() is None
+            client.consumer(["^a.*"])
+        with pytest.raises(InvalidArgument, match="belong to one topic"):
+            client.consumer("a*", partitions=[0])
+        waiting = asyncio.create_task(client.consumer(["b*"]).next_batch())
+        assert [each async for each in client.consumer("b*", follow=False)] == []
     with pytest.raises(Closed):
         await waiting
 
@@ -135,10 +135,10 @@ def test_a_thread_does_not_commit_its_old_position_in_a_new_topic(monkeypatch):
         client.create_topic("a")
         with client.producer("a") as producer:
             producer.send_many([b""] * 3)
-        consumer = client.multi_topic_consumer(["a*"], checkpoint="c", auto_commit_s=None)
+        consumer = client.consumer(["a*"], checkpoint="c", auto_commit_s=None)
         assert len(consumer.getmany(30)) == 3
         client.delete_topic("a")
         client.create_topic("a", partitions=2)
-        while consumer.partitions != {"a": (0, 1)}:
+        while consumer.assignment != [("a", 0), ("a", 1)]:
             assert consumer.getmany(0.01) == []
-        assert consumer.commit() == {"a": {0: 0, 1: 0}}
+        assert consumer.commit() == {("a", 0): 0, ("a", 1): 0}

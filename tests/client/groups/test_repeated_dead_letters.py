@@ -21,7 +21,7 @@ from support.group_work import (
 
 async def iterate(client, **options):
     options = {"auto_commit_s": 5} | options
-    async with client.group_consumer("in", "g", follow=False, **options) as consumer:
+    async with client.consumer("in", group="g", follow=False, **options) as consumer:
         return [each.offset async for each in consumer]
 
 
@@ -55,7 +55,7 @@ async def test_work_commits_at_once_when_it_has_repeated_the_last_of_them(cluste
     await client.group("g").reset("in", 2)
 
     async def main(own):
-        await own.group_consumer("in", "g", auto_commit_s=60).work(failing_at())
+        await own.consumer("in", group="g", auto_commit_s=60).work(failing_at())
 
     async with in_process(cluster, main):
         await asyncio.sleep(2)
@@ -88,7 +88,7 @@ async def test_those_that_finished_ranges_or_a_seek_pass_over_stay(cluster, clie
             await asyncio.sleep(2)
     assert (offsets_of(await run(client)), await listed(client)) == ([1], [3])
     await client.group("g").reset("in", 0)
-    async with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", follow=False, auto_commit_s=5) as consumer:
         await anext(consumer)
         await consumer.seek(0, 5)
         assert [each.offset async for each in consumer] == [5]
@@ -101,7 +101,7 @@ async def test_an_abort_that_undoes_a_seek_ends_none(cluster, client, reads):
     await fill(client, "in", 1, 3)
     await run(client, failing_at(1))
     await send(client, "in", [b"next"])
-    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         await consumer.seek(0, 0)
         for _ in range(reads):
             await anext(consumer)
@@ -176,7 +176,7 @@ async def test_the_marks_take_no_room_in_the_transaction_of_a_program(cluster, c
     await client.group("g").reset("in", 0)
     other = client.table("other")
     await other.put("first", b"")
-    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         transaction = consumer.transaction([await anext(consumer) for _ in range(20)])
         for number in range(980):
             transaction.put_in(other, str(number), b"")
@@ -230,7 +230,7 @@ class Ledger:
         async def assigned(_):
             await consumer.seek(0, self.next)
 
-        consumer = client.group_consumer("in", "g", follow=False, on_assigned=assigned)
+        consumer = client.consumer("in", group="g", follow=False, on_assigned=assigned)
         async with consumer:
             await consumer.work(book, dead_letter_topic="dead")
 
@@ -310,7 +310,7 @@ async def test_so_is_one_that_was_lowered_just_before_a_kill(cluster, client):
             ledger.next = record.offset + 1
             await asyncio.sleep(100)
 
-        await own.group_consumer("in", "g", ttl_s=1).work(book, dead_letter_topic="dead")
+        await own.consumer("in", group="g", ttl_s=1).work(book, dead_letter_topic="dead")
 
     async with in_process(cluster, main):
         await asyncio.sleep(2)

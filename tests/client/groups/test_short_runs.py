@@ -37,7 +37,7 @@ def test_the_runs_of_a_group_begin_with_the_partition_that_has_waited_longest(la
         await fill(client, "other", 1, 9)
         served = []
         for _ in range(8):
-            async with client.group_consumer(["in", "other"], "g", auto_commit_s=5) as consumer:
+            async with client.consumer(["in", "other"], group="g", auto_commit_s=5) as consumer:
                 record = await anext(consumer)
                 served.append((record.topic, record.partition))
                 await consumer.commit()
@@ -73,7 +73,7 @@ def test_the_runs_of_a_consumer_that_continues_get_to_all_partitions(late_s, kin
         served, offsets = set(), {}
         for _ in range(100):
             if kind == "topics":
-                consumer = client.multi_topic_consumer(topics, checkpoint="c", auto_commit_s=None)
+                consumer = client.consumer(topics, checkpoint="c", auto_commit_s=None)
             elif kind == "offsets":
                 consumer = client.consumer("in", start=dict(offsets))
             else:
@@ -95,11 +95,11 @@ def test_a_partition_that_does_not_answer_delays_the_others_only_briefly(late_s)
     @on_nodes(1)
     async def test(cluster, client):
         await fill(client, "in", 2, 9)
-        async with client.group_consumer("in", "g", auto_commit_s=5) as consumer:
+        async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
             assert (await anext(consumer)).partition == 0
             await consumer.commit()
         late_s[1] = 60
-        async with client.group_consumer("in", "g", auto_commit_s=5) as consumer:
+        async with client.consumer("in", group="g", auto_commit_s=5) as consumer:
             assert (await consumer.next_batch(2 * HEAD_START_S)).partition == 0
 
     test()

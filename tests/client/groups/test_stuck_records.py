@@ -63,7 +63,7 @@ async def test_describe_says_which_records_wait_and_why(cluster, client):
 @on_nodes(1)
 async def test_only_the_oldest_are_named_and_only_while_the_work_runs(cluster, client):
     await fill(client, "in", 2, 8)
-    async with client.group_consumer("in", "g") as consumer:
+    async with client.consumer("in", group="g") as consumer:
         task = asyncio.create_task(consumer.work(waiting_at(*range(8)), concurrency=4))
         await asyncio.sleep(4)
         assert [each[0] for each in await stuck(client)] == [0, 1, 2, 3, 4] * 2
@@ -148,7 +148,7 @@ async def test_a_request_for_a_record_that_was_finished_does_not_touch_a_replay(
     cluster, client, finisher
 ):
     await fill(client, "in", 1, 3)
-    async with client.group_consumer("in", "g", follow=False, auto_commit_s=5) as consumer:
+    async with client.consumer("in", group="g", follow=False, auto_commit_s=5) as consumer:
 
         async def handle(record):
             if record.offset == 1:
@@ -167,7 +167,7 @@ async def test_a_request_for_a_record_that_was_finished_does_not_touch_a_replay(
     async def assigned(_):
         await consumer.seek(0, 0)
 
-    async with client.group_consumer("in", "g", follow=False, on_assigned=assigned) as consumer:
+    async with client.consumer("in", group="g", follow=False, on_assigned=assigned) as consumer:
         await consumer.work(note)
     assert (got, await has_requests(client)) == ([0, 1, 2], False)
 

@@ -138,7 +138,7 @@ async def leave_unfinished(client, *offsets):
 
 
 async def return_at_the_end(client):
-    async with client.group_consumer("in", "g", start="latest", follow=False) as consumer:
+    async with client.consumer("in", group="g", start="latest", follow=False) as consumer:
         await consumer.work(reject, dead_letter_topic="dead")
 
 

@@ -35,7 +35,7 @@ def position(client):
 
 def test_ctrl_c_commits_only_processed_records_and_callbacks_run_in_the_thread(client):
     def read():
-        with client.group_consumer("in", "g", on_assigned=note, auto_commit_s=5) as consumer:
+        with client.consumer("in", group="g", on_assigned=note, auto_commit_s=5) as consumer:
             consumer.getmany(20, max_records=1)
             consumer.next_batch()
             raise KeyboardInterrupt
@@ -74,7 +74,7 @@ def test_closing_from_another_thread_commits_and_ends_the_iteration(client):
 
 def test_a_transaction_is_committed_or_its_inputs_come_again(client):
     client.create_topic("out")
-    with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         consumer.transaction().append("out", next(consumer).value).abort()
         with consumer.transaction() as transaction:
             transaction.append("out", next(consumer).value)

@@ -21,7 +21,7 @@ async def test_each_kind_has_its_lag_in_this_topic_alone(cluster, client):
     await fill(client, "in", 2, 5)
     await fill(client, "other", 1, 7)
     await client.commit_checkpoint("in", "export", {0: 4})
-    async with client.group_consumer(["in", "other"], "both"):
+    async with client.consumer(["in", "other"], group="both"):
         pass
     await client.group("both").reset("in", 2)
     async with client.queue("other", "elsewhere"), client.queue("in", "jobs") as queue:

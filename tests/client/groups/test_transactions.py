@@ -16,7 +16,7 @@ from support.waiting import until
 async def prepare(client, partitions=1, records=3):
     await fill(client, "in", partitions, records)
     await fill(client, "out", 2)
-    return client.group_consumer("in", "g", auto_commit_s=None)
+    return client.consumer("in", group="g", auto_commit_s=None)
 
 
 def copy(consumer, records):
@@ -50,7 +50,7 @@ async def test_lag_reaches_zero_after_transactions_and_offsets_are_dense(cluster
 @on_nodes(1)
 async def test_an_abandoned_transaction_blocks_no_reader_and_writes_nothing(cluster, client):
     async def begin(own):
-        consumer = own.group_consumer("in", "g", auto_commit_s=None, ttl_s=1)
+        consumer = own.consumer("in", group="g", auto_commit_s=None, ttl_s=1)
         begun.append(copy(consumer, await consumer.getmany(5)))
 
     begun, successor = [], await prepare(client)
@@ -288,7 +288,7 @@ async def test_a_transaction_that_a_handler_does_not_commit_fails_its_call(
 
     faults = [failure] * 2
     await prepare(client, records=6)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.consumer("in", group="g", follow=False) as consumer:
         with pytest.raises(KeyError if failure == "raise" else InvalidArgument):
             await consumer.work(handle, batch_size=batch_size)
         assert await positions(client) == [3 if batch_size else 4]
@@ -303,7 +303,7 @@ async def test_a_handler_can_commit_another_transaction_after_an_abort(cluster, 
         await consumer.transaction().append("out", b"second").commit()
 
     await prepare(client)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.consumer("in", group="g", follow=False) as consumer:
         await consumer.work(handle)
     assert (await outputs(client), await positions(client)) == (["second"] * 3, [3])
 
@@ -319,7 +319,7 @@ async def test_a_batch_can_have_a_transaction_for_each_record(cluster, client, c
                         raise Reject
 
     await prepare(client, records=6)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.consumer("in", group="g", follow=False) as consumer:
         with pytest.raises(Reject):
             await consumer.work(handle, batch_size=3)
         assert (await outputs(client), await positions(client)) == (names(1, 2), [2])
@@ -346,7 +346,7 @@ async def test_a_refused_transaction_of_a_batch_leaves_it_uncommitted(cluster, c
         await consumer.transaction().abort()
 
     await prepare(client)
-    async with client.group_consumer("in", "g", follow=False) as consumer:
+    async with client.consumer("in", group="g", follow=False) as consumer:
         with pytest.raises(InvalidArgument, match="transaction"):
             await consumer.work(handle, batch_size=3)
     assert await positions(client) == [0]
@@ -366,7 +366,7 @@ def test_a_synchronous_program_that_catches_an_abort_writes_each_output_once(in_
             client.create_topic(topic)
         with client.producer("in") as producer:
             producer.send_many(values)
-        with client.group_consumer("in", "g", auto_commit_s=None, follow=False) as consumer:
+        with client.consumer("in", group="g", auto_commit_s=None, follow=False) as consumer:
             if in_work:
                 consumer.work(handle, max_attempts=2, retry_delay_s=0.01)
             while not consumer.is_stopped:
@@ -389,7 +389,7 @@ async def test_offsets_that_compaction_has_removed_are_no_omitted_records(
         await send(client, "in", [(key, b"") for key in keys])
     await asyncio.sleep(60)
     assert [each.offset for each in await records_of(client, "in")] == kept
-    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+    async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
         records = [each for each in await read(consumer, 4) if each.offset != 8]
         with pytest.raises(InvalidArgument, match="earlier record in/0@8"):
             await consumer.transaction(records).commit()

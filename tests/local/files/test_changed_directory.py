@@ -174,7 +174,7 @@ def test_all_that_waits_or_repeats_ends_and_creates_nothing(tmp_path, exclusive)
         readers = [
             client.event_store("seats").subscribe,
             lambda: client.consumer("t", start="earliest"),
-            lambda: client.group_consumer("t", "group", start="earliest", auto_commit_s=5),
+            lambda: client.consumer("t", group="group", start="earliest", auto_commit_s=5),
             lambda: client.queue("t", group="queue"),
             lambda: client.table("k").watch(start_revision=1),
             lambda: iter(lambda: producer.send(b""), "never"),

@@ -227,7 +227,7 @@ async def test_the_node_reaches_closed_partitions_for_transactions_groups_and_qu
         await transaction.append("t", b"2").commit()
 
     async def read_in_group(client):
-        async with client.group_consumer("t", "g", auto_commit_s=None) as consumer:
+        async with client.consumer("t", group="g", auto_commit_s=None) as consumer:
             await consumer.commit(await anext(consumer))
 
     async def take_job(client):

@@ -85,7 +85,7 @@ def test_a_running_member_stops_instead_of_skipping():
     async def scenario(cluster, client):
         table = GROUP_TABLE + "g"
         await client.create_topic(table, config={"table": True}, assignments=[["n4"]])
-        async with client.group_consumer(TOPIC, "g", start="latest", auto_commit_s=5) as consumer:
+        async with client.consumer(TOPIC, group="g", start="latest", auto_commit_s=5) as consumer:
             assert not await consumer.getmany(timeout_s=1)
             await plan_after_losing(cluster, "n4")
             with guarded(table):

@@ -34,13 +34,13 @@ def test_a_commit_raises_the_token_and_a_stale_one_changes_nothing() -> None:
         assert await client.fencing_token(TOPIC, 0) == 5
         async with (
             client.consumer(TOPIC, checkpoint="c", fencing_token=5, auto_commit_s=None) as old,
-            client.multi_topic_consumer(
+            client.consumer(
                 [TOPIC], checkpoint="c", fencing_token=NEWEST, auto_commit_s=None
             ) as new,
         ):
             for consumer in (old, old, new):
                 await anext(consumer)
-            assert await new.commit() == {TOPIC: {0: 2}}
+            assert await new.commit() == {(TOPIC, 0): 2}
             with pytest.raises(StaleFencingToken) as caught:
                 await old.commit()
         assert (caught.value.token, caught.value.newest) == (5, NEWEST)

@@ -351,7 +351,7 @@ def test_a_lost_revision_stops_a_watch_and_fails_a_comparison():
 def test_a_group_whose_commits_or_outputs_are_lost_stops_until_it_is_reset(doomed):
     async def scenario(cluster, client):
         async def copy():
-            async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+            async with client.consumer("in", group="g", auto_commit_s=None) as consumer:
                 while records := await consumer.getmany(timeout_s=2.0):
                     async with consumer.transaction(records) as transaction:
                         for record in records:

@@ -24,7 +24,7 @@ async def test_a_member_gets_its_window_and_commits_up_to_the_first_gap(client, 
     assert offsets(await member.take(2)) == [4, 5]
     await member.send(ack_ids=[2, 6])
     await member.leave()
-    async with client.group_consumer(topic, topic, auto_commit_s=5) as consumer:
+    async with client.consumer(topic, group=topic, auto_commit_s=5) as consumer:
         assert (await anext(consumer)).offset == 3
 
 
@@ -43,7 +43,7 @@ async def test_a_python_member_continues_after_the_acknowledged_records(
     await append_to_both()
     member = await calls.join(topic, topic)
     await member.take(2)
-    async with client.group_consumer(topic, topic, auto_commit_s=5) as consumer:
+    async with client.consumer(topic, group=topic, auto_commit_s=5) as consumer:
         while not (kept := (await member.call.read()).assignment.partitions):
             pass
         await append_to_both()
@@ -80,7 +80,7 @@ async def test_a_caller_that_neither_reads_nor_writes_loses_its_partition(
 ):
     await send(client, topic, [bytes(500_000)] * 40)
     stalled = await calls.join(topic, topic, timeout_ms=1000)
-    async with client.group_consumer(topic, topic, auto_commit_s=5) as consumer:
+    async with client.consumer(topic, group=topic, auto_commit_s=5) as consumer:
         assert (await anext(consumer)).offset == 0
     stalled.call.cancel()
     await until(lambda: node.broker.response_memory.used_bytes == 0)
@@ -134,7 +134,7 @@ async def test_a_member_ends_with_its_topic(client, topic, calls, queue):
 async def test_a_member_without_partitions_ends_with_its_topic(client, calls):
     topic = (await client.create_topic(uuid4().hex, partitions=1)).name
     await send(client, topic, [b"v"])
-    async with client.group_consumer(topic, topic, auto_commit_s=None) as owner:
+    async with client.consumer(topic, group=topic, auto_commit_s=None) as owner:
         await anext(owner)
         spare = await calls.join(topic, topic)
         await client.delete_topic(topic, force=True)

@@ -109,7 +109,7 @@ async def test_clean_leaves_repeat_no_acknowledged_record(client, topic, calls, 
     async def handle(record):
         handled.append(record.offset)
 
-    async with client.group_consumer(topic, topic, follow=False) as consumer:
+    async with client.consumer(topic, group=topic, follow=False) as consumer:
         await consumer.work(handle)
     assert handled == [0, 5, 8]
 

@@ -58,7 +58,7 @@ async def test_only_postponed_records_come_again_and_before_new_ones(client, top
     assert places(await member.take(4)) == [(0, 1), (0, 3), (0, 5), (0, 6)]
     await member.send(failures=later(7, delay_ms=HOUR_MS), ack_through=9)
     await member.leave()
-    async with client.group_consumer(topic, topic, auto_commit_s=5) as consumer:
+    async with client.consumer(topic, group=topic, auto_commit_s=5) as consumer:
         assert (await anext(consumer)).offset == 3
 
 

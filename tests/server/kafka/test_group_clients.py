@@ -105,7 +105,7 @@ def with_aiokafka(cluster, name, count):
 
 
 def with_quorumlog(cluster, name, count):
-    with cluster.client() as client, client.group_consumer(name, name, auto_commit_s=5) as consumer:
+    with cluster.client() as client, client.consumer(name, group=name, auto_commit_s=5) as consumer:
         values = [int(next(consumer).value) for _ in range(count)]
         consumer.commit()
     return sorted(values)
@@ -169,7 +169,7 @@ def test_a_native_member_skips_what_librdkafka_has_skipped_without_a_commit(clus
     fill(cluster, "skips", [12, 13])
     with (
         cluster.client() as client,
-        client.group_consumer("skips", "skips", start="latest", auto_commit_s=5) as new,
+        client.consumer("skips", group="skips", start="latest", auto_commit_s=5) as new,
     ):
         assert {int(next(new).value) for _ in range(2)} == {12, 13}
 

@@ -56,8 +56,8 @@ class Scene:
 
     async def read(self, start):
         """Run a native member until it has got all records."""
-        async with self.client.group_consumer(
-            "orders", "g", start=start, auto_commit_s=5
+        async with self.client.consumer(
+            "orders", group="g", start=start, auto_commit_s=5
         ) as consumer:
             return await drain(consumer)
 
@@ -192,8 +192,8 @@ async def test_kafkas_members_continue_in_an_added_partition_that_was_empty(scen
 @in_scene
 async def test_a_native_member_that_waits_does_not_give_its_start_to_kafkas_members(scene):
     member = await become_member(scene.wire)
-    async with scene.client.group_consumer(
-        "orders", "g", start="latest", auto_commit_s=5
+    async with scene.client.consumer(
+        "orders", group="g", start="latest", auto_commit_s=5
     ) as consumer:
         assert await scene.offsets() == [-1] * 3
         await scene.send(b"new", 0, 1)
@@ -206,8 +206,8 @@ async def test_a_native_member_that_waits_does_not_give_its_start_to_kafkas_memb
 @in_scene
 async def test_a_native_member_follows_kafkas_members_that_have_never_committed(scene):
     member = await become_member(scene.wire)
-    async with scene.client.group_consumer(
-        "orders", "g", start="latest", auto_commit_s=5
+    async with scene.client.consumer(
+        "orders", group="g", start="latest", auto_commit_s=5
     ) as consumer:
         await scene.send(b"new", 0, 2)
         await leave(scene.wire, member)
@@ -271,8 +271,8 @@ def test_a_native_member_skips_nothing_that_a_running_kafka_member_has_left(comm
         await scene.send(b"unread", 0, 1, 2)
         await send(scene.client, "other", [b"old"], 0)
         await asyncio.sleep(0.1)
-        async with scene.client.group_consumer(
-            ["orders", "other"], "g", start="latest", auto_commit_s=5
+        async with scene.client.consumer(
+            ["orders", "other"], group="g", start="latest", auto_commit_s=5
         ) as native:
             found = await drain(native)
             while await member.beat() or len(member.partitions) == 3:

@@ -99,7 +99,7 @@ async def test_a_commit_in_a_later_partition_alone_counts_for_native_members(wir
     assert await commit(wire, 1, 2) == Code.NONE
     assert await committed(wire, 0, 1) == {0: (-1, -1, ""), 1: (2, -1, "")}
     assert [each.lag for each in (await client.group("g").describe()).partitions] == [0, 1]
-    async with client.group_consumer("orders", "g", auto_commit_s=5) as consumer:
+    async with client.consumer("orders", group="g", auto_commit_s=5) as consumer:
         assert (await anext(consumer)).value == b"c"
 
 
@@ -188,7 +188,7 @@ async def test_members_are_forgotten_when_their_lease_ends(wire, client):
 async def test_a_native_member_waits_for_kafkas_members_and_then_keeps_them_out(wire, client):
     await wire.produce("orders", batch_of(b"a", b"b"))
     member = await become_member(wire)
-    async with client.group_consumer("orders", "g", auto_commit_s=5) as consumer:
+    async with client.consumer("orders", group="g", auto_commit_s=5) as consumer:
         assert await commit(wire, 0, 1, member) == Code.NONE
         await leave(wire, member)
         assert (await anext(consumer)).value == b"b"

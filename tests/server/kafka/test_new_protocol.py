@@ -420,7 +420,7 @@ async def test_a_native_member_takes_partitions_over_at_their_commits_and_gives_
     for partition in ALL:
         await send(client, "orders", [b"old", b"new"], partition)
         assert await commit(wire, partition, 1, (new.epoch, "new"), version=9) == Code.NONE
-    async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
+    async with client.consumer("orders", group="g", auto_commit_s=5) as native:
         assert not await native.getmany(2)
         await settle(new)
         records = []
@@ -443,7 +443,7 @@ async def test_a_static_member_changes_its_client_without_a_wait_for_its_return(
     await static.beat(epoch=-2)
     for partition in ALL:
         await send(client, "orders", [b"x"], partition)
-    async with client.group_consumer("orders", "g", instance="pod", auto_commit_s=5) as native:
+    async with client.consumer("orders", group="g", instance="pod", auto_commit_s=5) as native:
         await settle(other)
         records = []
         while some := await native.getmany(2):

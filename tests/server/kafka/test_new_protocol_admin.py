@@ -99,7 +99,7 @@ async def test_classic_and_native_members_are_described_too(wire, client):
     old, new = ClassicMember(wire), NewMember(wire, "new")
     await old.rejoin()
     await new.beat()
-    async with client.group_consumer("orders", "g", instance="pod", auto_commit_s=5) as native:
+    async with client.consumer("orders", group="g", instance="pod", auto_commit_s=5) as native:
         for _ in range(3):
             await native.getmany(1)
             await old.rejoin()

@@ -160,5 +160,5 @@ async def test_a_restore_keeps_offsets_and_settings_but_no_member(tmp_path, succ
             b = NewMember(a.wire, "b", instance_id="pod")
             assert (await b.beat(), b.partitions) == (Code.NONE, {0})
         else:
-            async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
+            async with client.consumer("orders", group="g", auto_commit_s=5) as native:
                 assert [record.offset for record in await native.getmany(30)] == [2]

@@ -59,7 +59,7 @@ async def test_all_kinds_of_members_are_shown_together(wire, client):
     old, new = ClassicMember(wire), NewMember(wire, "new", instance_id="java")
     await old.rejoin()
     await new.beat()
-    async with client.group_consumer("orders", "g", instance="python", auto_commit_s=5) as native:
+    async with client.consumer("orders", group="g", instance="python", auto_commit_s=5) as native:
         for _ in range(3):
             await native.getmany(1)
             await old.rejoin()
@@ -76,7 +76,7 @@ async def test_all_kinds_of_members_are_shown_together(wire, client):
 @on_one_node
 async def test_a_native_member_does_not_wait_for_the_partitions_that_others_keep(wire, client):
     (new,) = await joined(wire, "new")
-    async with client.group_consumer("orders", "g") as native:
+    async with client.consumer("orders", group="g") as native:
         await settle(new)
         async with asyncio.timeout(1):
             await native.end_offsets()
@@ -122,7 +122,7 @@ def test_the_seats_of_an_ended_lease_have_no_owner_and_block_nobody(successor):
             if successor == "new":
                 assert (await joined(wire, "b"))[0].partitions == ALL
                 return
-        async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
+        async with client.consumer("orders", group="g", auto_commit_s=5) as native:
             await native.getmany(2)
             assert await owners(client) == {None: ALL}
 
@@ -160,7 +160,7 @@ async def test_the_table_of_a_native_member_takes_over_the_seats_and_the_setting
     await settle(a, b)
     assert [(each.epoch, each.owned) for each in (a, b)] == before
     assert (await settings_of(wire))[SESSION][0] == "30000"
-    async with client.group_consumer("orders", "g", auto_commit_s=5) as native:
+    async with client.consumer("orders", group="g", auto_commit_s=5) as native:
         await native.getmany(2)
         assert not native.assignment
         await settle(a, b)

@@ -315,7 +315,7 @@ def test_a_group_and_a_queue_that_get_a_name_at_the_same_moment_both_work(
         assert await leave(wire, member) == Code.NONE
         assert await first_job() is not None
         if TABLE in tables_of(cluster):
-            async with client.group_consumer("orders", "g"):
+            async with client.consumer("orders", group="g"):
                 pass
         assert await client.list_groups() == {"g": (await client.group("g").describe()).kind}
 
@@ -325,7 +325,7 @@ def test_a_group_and_a_queue_that_get_a_name_at_the_same_moment_both_work(
         assert (await join(wire)).error_code == Code.INVALID_GROUP_ID
         assert await commit(wire, 0, 5) == Code.INVALID_GROUP_ID
         with pytest.raises(InvalidArgument, match="is a queue"):
-            async with client.group_consumer("orders", "g"):
+            async with client.consumer("orders", group="g"):
                 pass
 
     run(test)
@@ -425,7 +425,7 @@ def test_only_unused_consumer_groups_expire_and_only_if_the_cluster_is_set_so(ei
         _, pending = await client.group("pending")._table()
         await pending.put(keys.KAFKA_PENDING + "1", b"")
         await client.table("quorumlog-queue.jobs").put("reset", b"")
-        async with client.group_consumer("orders", "former"):
+        async with client.consumer("orders", group="former"):
             pass
         member = await become_member(wire)
 
@@ -436,7 +436,7 @@ def test_only_unused_consumer_groups_expire_and_only_if_the_cluster_is_set_so(ei
                 await asyncio.sleep(10)
             return set(await client.list_groups())
 
-        async with client.group_consumer("orders", "native"):
+        async with client.consumer("orders", group="native"):
             used = {"g", "native", "committing", "pending", "jobs"}
             unused = {"idle", "left", "former"}
             assert await use_for(LEASE_S) == used | unused
@@ -479,7 +479,7 @@ def test_a_member_that_joins_during_the_deletion_begins_a_new_group():
         log = cluster.nodes["n1"].broker.tables.table(TABLE, 0).replica.log
         await asyncio.sleep(EXPIRY_S)
         await cluster.until(lambda: log.is_sealed)
-        async with client.group_consumer("orders", "g", auto_commit_s=5) as consumer:
+        async with client.consumer("orders", group="g", auto_commit_s=5) as consumer:
             record = await anext(consumer)
             assert record.offset == 0
             await consumer.commit()

@@ -74,7 +74,7 @@ async def test_a_group_has_no_lag_after_aborted_records(client, writer):
                 return
             await asyncio.sleep(0.01)
 
-    consumer = client.group_consumer([writer.topic], "g", auto_commit_s=0.1)
+    consumer = client.consumer([writer.topic], group="g", auto_commit_s=0.1)
     async with asyncio.timeout(30), consumer:
         records = aiter(consumer)
         assert (await anext(records)).offset == 1

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorumlog._shared.tables.rows import StoredRow
-from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.groups.jobs import AsyncJob
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.pending_jobs import Pending
@@ -60,11 +60,11 @@ class GroupLedger(_MembersLedger):
 
     def __init__(self, check: GroupCheck, history: GroupHistory, now_s: Callable[[], float]):
         super().__init__(check, history, now_s)
-        self._consumers: list[AsyncGroupConsumer[bytes]] = []
+        self._consumers: list[AsyncConsumer[bytes]] = []
         self._owners: dict[int, tuple[str, int, int]] = {}
         """By partition: the key, the token and the epoch."""
 
-    def got(self, consumer: AsyncGroupConsumer[bytes]) -> None:
+    def got(self, consumer: AsyncConsumer[bytes]) -> None:
         self._consumers.append(consumer)
 
     def _restored(self, found: StoredRow) -> None:

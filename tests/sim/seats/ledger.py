@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Protocol
 
-from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.protocol import group_keys as keys
 from quorumlog.server.kafka.wire.codes import Code
 from sim.history import GroupHistory, Violation
@@ -43,7 +43,7 @@ class SeatLedger(GroupLedger):
         self.offsets = dict.fromkeys(PARTITIONS, 0)
         self.moves = 0
         self.holders: list[Holder] = []
-        self.natives: dict[Process, AsyncGroupConsumer[bytes]] = {}
+        self.natives: dict[Process, AsyncConsumer[bytes]] = {}
         self._processed = dict.fromkeys(PARTITIONS, 0)
         """The offset before which all records are processed."""
         self._told: dict[tuple[str, int], list[set[int]]] = {}

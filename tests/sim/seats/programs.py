@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.server.kafka.wire.codes import Code
 from sim.clock import SimClock
 from sim.kafka import seeds as kafka_seeds
@@ -236,7 +236,7 @@ class NativeMember(Program):
         self.is_calm, self.is_over = self._world.is_calm, self._world.must_stop
         return self._world.loop.time()
 
-    def got(self, held: AsyncGroupConsumer[bytes]) -> None:
+    def got(self, held: AsyncConsumer[bytes]) -> None:
         self._world.group.natives[self.process] = held
 
     def report(self, event: str, at_s: float, *fields: Any) -> None:

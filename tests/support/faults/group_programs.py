@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog import AsyncClient
-from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.groups.jobs import AsyncJob, Reject
 from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.models import ConsumedRecord
@@ -70,7 +70,7 @@ class Program(ABC):
     async def linger(self) -> None:
         """Take the time that processing needs."""
 
-    def got(self, held: AsyncGroupConsumer[bytes] | AsyncJob[bytes]) -> None:  # noqa: B027  # optional
+    def got(self, held: AsyncConsumer[bytes] | AsyncJob[bytes]) -> None:  # noqa: B027  # optional
         """Is called with each new consumer and job."""
 
     async def run(self, client: AsyncClient) -> None:
@@ -97,9 +97,9 @@ class Program(ABC):
             await self.linger()
             self._report_assignment(consumer)
 
-        consumer: AsyncGroupConsumer[bytes] = client.group_consumer(
+        consumer: AsyncConsumer[bytes] = client.consumer(
             INPUTS,
-            self.group,
+            group=self.group,
             auto_commit_s=auto_commit_s,
             on_revoked=rng.choice((None, finish_work)),
             ttl_s=self.ttl_s,
@@ -125,7 +125,7 @@ class Program(ABC):
                 except QuorumlogError as error:
                     _raise_if_final(error)
 
-    async def _read(self, consumer: AsyncGroupConsumer[bytes]) -> list[ConsumedRecord[bytes]]:
+    async def _read(self, consumer: AsyncConsumer[bytes]) -> list[ConsumedRecord[bytes]]:
         records = []
         if self.rng.random() < 0.7:
             records = await consumer.getmany(_WAIT_S, self.rng.choice((1, 3, 100)))
@@ -141,7 +141,7 @@ class Program(ABC):
         return records
 
     def _report_assignment(
-        self, consumer: AsyncGroupConsumer[bytes]
+        self, consumer: AsyncConsumer[bytes]
     ) -> tuple[float, dict[int, int], bool]:
         at_s = self.now_s()
         epochs, is_valid = assignment_of(consumer)
@@ -150,7 +150,7 @@ class Program(ABC):
         return at_s, epochs, is_valid
 
     async def _commit(
-        self, consumer: AsyncGroupConsumer[bytes], records: Sequence[ConsumedRecord[bytes]]
+        self, consumer: AsyncConsumer[bytes], records: Sequence[ConsumedRecord[bytes]]
     ) -> None:
         if self.group == COPIERS:
             transaction = consumer.transaction(records)
@@ -254,9 +254,9 @@ def table_of(group: str) -> str:
     return (QUEUE_TABLE if group in QUEUES else GROUP_TABLE) + group
 
 
-def assignment_of(consumer: AsyncGroupConsumer[bytes]) -> tuple[dict[int, int], bool]:
+def assignment_of(consumer: AsyncConsumer[bytes]) -> tuple[dict[int, int], bool]:
     """The epoch of each of its partitions, and whether its lease is valid."""
-    member = consumer.member
+    member = consumer._member
     epochs = {place.partition: owned.epoch for place, owned in member._owned.items()}
     return epochs, member._lease is not None and member._lease.is_valid
 

@@ -51,7 +51,7 @@ def cancel_all_tasks():
 
 
 def consumer_and_producer(client):
-    consumer = client.group_consumer(f"{name}-in", name, ttl_s=float(ttl_s), auto_commit_s=0.1)
+    consumer = client.consumer(f"{name}-in", group=name, ttl_s=float(ttl_s), auto_commit_s=0.1)
     signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
     return consumer, client.producer(f"{name}-out")
 

@@ -165,7 +165,7 @@ def _appends(client: Client) -> Iterator[object]:
 
 
 def _commits(client: Client) -> Iterator[None]:
-    with client.group_consumer("in", "g", auto_commit_s=5) as member:
+    with client.consumer("in", group="g", auto_commit_s=5) as member:
         for _ in member:
             member.commit()
             yield

@@ -121,7 +121,8 @@ class Load:
                     note("locked", number, held.token)
 
     async def copy_in_group(self) -> None:
-        member = self._client.group_consumer(["records"], "copiers", auto_commit_s=None)
+        join = getattr(self._client, "group_consumer", self._client.consumer)  # before 0.9
+        member = join(["records"], group="copiers", auto_commit_s=None)
         async with member:
             while self.is_running:
                 with tolerating("copy"):

@@ -20,8 +20,7 @@ from typing import Final
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
 from quorumlog._base.runtime.backoff import delay_after
 from quorumlog._shared.handlers.outputs import current_outputs
-from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
-from quorumlog.client.groups.consumer import AsyncGroupConsumer
+from quorumlog.client.consuming.consumer import AsyncConsumer
 from quorumlog.client.groups.jobs import AsyncJob, postponed
 from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.groups.session import GIVEN_BACK
@@ -153,7 +152,7 @@ class LogSource(Source):
 
     def __init__(
         self,
-        consumer: AsyncGroupConsumer | AsyncMultiTopicConsumer,
+        consumer: AsyncConsumer,
         retry_delay_s: float,
         commits_each: bool,
     ) -> None:
@@ -202,7 +201,7 @@ class LogSource(Source):
 class GroupSource(LogSource):
     """A member of a group whose records are finished when their handlers end. It uses ``work``."""
 
-    def __init__(self, consumer: AsyncGroupConsumer, retry_delay_s: float) -> None:
+    def __init__(self, consumer: AsyncConsumer, retry_delay_s: float) -> None:
         super().__init__(consumer, retry_delay_s, commits_each=False)
 
     async def serve(self, handle: Handle, stop: asyncio.Event) -> None:

@@ -192,14 +192,14 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             )
             return QueueSource(queue, options.retry_delay_s)
         if options.group is None:
-            consumer = client.multi_topic_consumer([self.topic], start=options.start or "latest")
+            consumer = client.consumer([self.topic], start=options.start or "latest")
             return LogSource(consumer, options.retry_delay_s, commits_each=False)
         # An automatic commit would cover each record once the next is taken. That is wrong if the
         # program acknowledges by itself, and too late if the ack must come before the handler.
         commits_each = not self.calls or self.ack_policy in (AckPolicy.MANUAL, AckPolicy.ACK_FIRST)
-        member = client.group_consumer(
+        member = client.consumer(
             self.topic,
-            options.group,
+            group=options.group,
             start=options.start or "earliest",
             auto_commit_s=None if commits_each else options.auto_commit_s,
             ttl_s=options.ttl_s,

@@ -63,7 +63,7 @@ from quorumlog.errors import AssignmentLost, InvalidArgument, OffsetOutOfRange
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
-    from quorumlog.client.blocking.group_consumer import GroupConsumer
+    from quorumlog.client.blocking.consumer import Consumer
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumer import AsyncConsumer
     from quorumlog.client.models import ConsumedRecord
@@ -466,9 +466,9 @@ def _consume_in_group(
     with (
         stopped_by_signals(stop.set, LEAVE_S, on_overdue, [signal.SIGTERM]),
         new_sync_client(context) as client,
-        client.group_consumer(
+        client.consumer(
             topic,
-            group,
+            group=group,
             start=start,
             auto_commit_s=_COMMIT_INTERVAL_S,
             retry_timeout_s=context.timeout_s,
@@ -487,7 +487,7 @@ def _consume_in_group(
             consumer.commit()
 
 
-def _next_records(consumer: "GroupConsumer[bytes | None]", limit: int) -> "list[ConsumedRecord]":
+def _next_records(consumer: "Consumer[bytes | None]", limit: int) -> "list[ConsumedRecord]":
     try:
         return consumer.getmany(_GROUP_POLL_S, limit)
     except OffsetOutOfRange as error:
@@ -502,7 +502,7 @@ def _next_records(consumer: "GroupConsumer[bytes | None]", limit: int) -> "list[
 
 
 def _end_check(
-    client: "Client", consumer: "GroupConsumer[bytes | None]", topic: str
+    client: "Client", consumer: "Consumer[bytes | None]", topic: str
 ) -> Callable[[], bool]:
     """Return a function that tells whether the group has reached the present end of the topic.
 

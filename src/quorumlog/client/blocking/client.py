@@ -13,7 +13,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, overload
+from typing import TYPE_CHECKING, Final, Literal
 from weakref import WeakSet
 
 from quorumlog._base import lazy
@@ -56,7 +56,9 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.consumer import Consumer
     from quorumlog.client.blocking.topic_log import TopicLog, TopicSnapshots
+    from quorumlog.client.consuming.mode import Callback
 
 
 class Client(Coordinator):
@@ -229,7 +231,7 @@ class Client(Coordinator):
             opened_keys(subject_keys),
             self._topic_snapshots(topic),
             partial(self.queue, topic),
-            partial(self.group_consumer, topic),
+            partial(self.consumer, topic),
         )
         store._find_copies = partial(self._find_event_copies, topic)
         return store
@@ -936,106 +938,90 @@ class Client(Coordinator):
             )
         )
 
-    @overload
     def consumer(
         self,
-        topic: str,
+        topic: str | Sequence[str],
         *,
-        partitions: Sequence[int] | None = None,
-        start: Start | Mapping[int, Start] = "earliest",
-        end: Start | Mapping[int, Start] | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.Consumer[V]": ...
-
-    @overload
-    def consumer(
-        self,
-        topic: str,
-        *,
-        group: str,
-        start: Start = "earliest",
-        end: Literal["latest"] | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.GroupConsumer[V]": ...
-
-    def consumer(
-        self,
-        topic: str,
-        *,
-        partitions: Sequence[int] | None = None,
-        start: Start | Mapping[int, Start] = "earliest",
-        end: Start | Mapping[int, Start] | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-        codec: Codec[V] | None = None,
         group: str | None = None,
+        checkpoint: str | None = None,
+        partitions: Sequence[int] | None = None,
+        start: Start | Mapping[int, Start] = "earliest",
+        end: Start | Mapping[int, Start] | None = None,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+        key: bytes | str | None = None,
+        contains: bytes | str | None = None,
+        follow: bool = True,
+        codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.Consumer[V] | lazy.GroupConsumer[V]":
-        """Return a consumer of all partitions of a topic, or of some.
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
+        ttl_s: float = DEFAULT_TTL_S,
+        instance: str | None = None,
+        rejoin_s: float = DEFAULT_REJOIN_S,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+    ) -> "Consumer[V]":
+        """Return a consumer of one topic or several.
 
-        Begin with this method. Pass ``group`` for a service, whose processes share the partitions
-        and continue where they stopped. Pass ``start`` and ``follow=False`` for a replay.
+        Pass ``group`` for a service, whose processes share the partitions and continue where they
+        stopped. Pass ``start`` and ``follow=False`` for a replay.
+
+        The options from ``on_assigned`` to ``rejoin_s`` need a group. The callbacks run between
+        records, in the thread or task that iterates. During ``work``, handlers of other partitions
+        may run meanwhile. With asyncio, callbacks can be ``async def``.
 
         Args:
-            partitions: read only these partitions.
-            start: where to begin: ``earliest``, ``latest``, an offset or a time; or a dict by
-                partition. Partitions that it does not name begin at ``earliest``.
-            end: where to stop, in the same form. An offset is the first one that is not returned;
-                ``latest`` and a time mean the records that exist when the consumer is opened.
-                Partitions that a dict does not name stop at ``latest``.
+            topic: a name, or a list of up to 1,000. A name that ends with ``*`` is a prefix. It
+                selects the topics that the client may read, but no tables, dead letters or
+                snapshots. A consumer without an end looks for new ones every 5 s.
+            group: share the partitions with the other members of this group, which stores the
+                committed offsets. One member at a time reads each partition. A group takes no
+                filters, ``partitions``, ``checkpoint``, ``topic_id`` or ``start`` by partition.
+            checkpoint: name under which a consumer without a group commits in each of its topics.
+            partitions: read only these partitions of one topic.
+            start: where to begin if nothing is committed: ``earliest``, ``latest`` or a time. For
+                one topic, also an offset, or a dict by partition. Partitions that it does not name
+                begin at ``earliest``.
+            end: where to stop, in the same form; in a group only ``latest``. An offset is the first
+                one that is not returned; ``latest`` and a time mean the records that exist when the
+                consumer is opened. Partitions that a dict does not name stop at ``latest``.
             since, before: return only records whose event time is at or after ``since``, and before
                 ``before``: a datetime with a time zone, or milliseconds since 1970.
             key: return only records with this key.
             contains: return only records whose stored value contains these bytes or this text.
             follow: wait for new records at the end of the log, and for an offset in ``end``.
-            max_bytes: approximate size of the server's messages.
-            prefetch_bytes: maximum size of the records that wait in memory, for each partition.
-                All partitions share 48 MiB, or this size if it is larger.
-            retry_timeout_s: time after which a partition that cannot be read raises an error.
-            checkpoint: name under which ``Consumer.commit`` stores positions. Where it has one,
-                reading begins there and not at ``start``.
-            fencing_token: token of the lock under which ``Consumer.commit`` stores positions. Needs
-                ``checkpoint``.
-            topic_id: id of the topic that the offsets belong to; see the class.
+                Otherwise a member ends when its group has read the records that exist when it is
+                opened.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-            group: share the partitions with the other consumers of this group, which stores the
-                positions. :meth:`group_consumer` has the further options of groups. A group
-                takes no filters, ``partitions``, ``checkpoint`` or ``start`` by partition.
             auto_commit_s: how a loop over a group or a checkpoint commits. Without it, only
                 ``work`` can read, and any other read raises ``InvalidArgument``. None: the program
                 calls ``commit``. A number: Kafka's rule, by which a record counts as finished once
                 the program asks for more, and is committed at this interval.
+            fencing_token: token of the lock under which the checkpoint is committed.
+            topic_id: id of the topic that the offsets in ``start`` and ``end`` belong to.
+            on_assigned: is called with new partitions, before their first record.
+            on_revoked: is called with partitions before they move to another member, and at the
+                end. It may take its time, and commit.
+            on_lost: is called with partitions that other members may have already.
+            ttl_s: the partitions move this long after the process has died or is cut off.
+            instance: the name of a static member. When it leaves, its partitions wait for
+                ``rejoin_s`` for the next member with this name.
+            max_bytes: approximate size of the server's messages.
+            prefetch_bytes: maximum size of the records that wait in memory, for each partition.
+                All partitions share 48 MiB, or this size if it is larger.
+            retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
+                group cannot be rejoined, for this long.
         """
         check_running("this client")
-        make: Any = self._client.consumer  # no overload has all arguments
-        made = make(
+        made = self._client.consumer(
             topic,
+            group=group,
+            checkpoint=checkpoint,
             partitions=partitions,
             start=start,
             end=end,
@@ -1044,76 +1030,10 @@ class Client(Coordinator):
             key=key,
             contains=contains,
             follow=follow,
-            max_bytes=max_bytes,
-            prefetch_bytes=prefetch_bytes,
-            retry_timeout_s=retry_timeout_s,
-            checkpoint=checkpoint,
+            codec=codec,
+            auto_commit_s=auto_commit_s,
             fencing_token=fencing_token,
             topic_id=topic_id,
-            codec=codec,
-            group=group,
-            auto_commit_s=auto_commit_s,
-        )
-        from quorumlog.client.blocking.consumer import Consumer
-        from quorumlog.client.consuming.consumer import AsyncConsumer
-
-        if isinstance(made, AsyncConsumer):
-            return Consumer(made, self._background)
-        from quorumlog.client.blocking.group_consumer import GroupConsumer
-
-        return GroupConsumer(made, self._background)
-
-    def group_consumer(
-        self,
-        topics: str | Sequence[str],
-        group: str,
-        *,
-        start: Start = "earliest",
-        follow: bool = True,
-        auto_commit_s: float | Literal["default"] | None = "default",
-        on_assigned: "lazy.Callback | None" = None,
-        on_revoked: "lazy.Callback | None" = None,
-        on_lost: "lazy.Callback | None" = None,
-        ttl_s: float = DEFAULT_TTL_S,
-        instance: str | None = None,
-        rejoin_s: float = DEFAULT_REJOIN_S,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-    ) -> "lazy.GroupConsumer[V]":
-        """Return a member of a consumer group. Each partition is read by one member at a time.
-
-        Prefer ``consumer(topic, group=...)``, unless you need callbacks, ``ttl_s`` or ``instance``.
-
-        Callbacks run between records, in the thread or task that iterates. During ``work``,
-        handlers of other partitions may run meanwhile. With asyncio, callbacks can be
-        ``async def``.
-
-        Args:
-            topics: one topic, or up to 1,000. A name that ends with ``*`` is a prefix, as in
-                :meth:`multi_topic_consumer`.
-            start: where the group begins in a topic that it has never read.
-            follow: wait for new records. Otherwise the iteration ends when the group has read the
-                records that exist when this consumer is opened.
-            on_assigned: is called with new partitions, before their first record.
-            on_revoked: is called with partitions before they move to another member, and at the
-                end. It may take its time, and commit.
-            on_lost: is called with partitions that other members may have already.
-            ttl_s: the partitions move this long after the process has died or is cut off.
-            instance: the name of a static member. When it leaves, its partitions wait for
-                ``rejoin_s`` for the next member with this name.
-            retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
-                group cannot be rejoined, for this long.
-            auto_commit_s, max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
-        """
-        check_running("this client")
-        made = self._client.group_consumer(
-            topics,
-            group,
-            start=start,
-            follow=follow,
-            auto_commit_s=auto_commit_s,
             on_assigned=on_assigned,
             on_revoked=on_revoked,
             on_lost=on_lost,
@@ -1123,11 +1043,10 @@ class Client(Coordinator):
             max_bytes=max_bytes,
             prefetch_bytes=prefetch_bytes,
             retry_timeout_s=retry_timeout_s,
-            codec=codec,
         )
-        from quorumlog.client.blocking.group_consumer import GroupConsumer
+        from quorumlog.client.blocking.consumer import Consumer
 
-        return GroupConsumer(made, self._background)
+        return Consumer(made, self._background)
 
     def queue(
         self,
@@ -1193,102 +1112,6 @@ class Client(Coordinator):
     def list_groups(self) -> "dict[str, lazy.Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         return self._background.run(self._client.list_groups())
-
-    @overload
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | datetime | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.MultiTopicConsumer[V]": ...
-
-    @overload
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        group: str,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        codec: Codec[V] | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.GroupConsumer[V]": ...
-
-    def multi_topic_consumer(
-        self,
-        topics: Sequence[str],
-        *,
-        start: Literal["earliest", "latest"] | datetime = "earliest",
-        end: Literal["latest"] | datetime | None = None,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-        key: bytes | str | None = None,
-        contains: bytes | str | None = None,
-        follow: bool = True,
-        max_bytes: int = DEFAULT_FETCH_BYTES,
-        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
-        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
-        checkpoint: str | None = None,
-        fencing_token: int | None = None,
-        codec: Codec[V] | None = None,
-        group: str | None = None,
-        auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "lazy.MultiTopicConsumer[V] | lazy.GroupConsumer[V]":
-        """Return one consumer of all partitions of several topics, which take turns.
-
-        Choose it if one loop or handler serves them all. For one topic, use ``consumer``.
-
-        A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
-        read, but no tables, dead letters or snapshots. A consumer without an end looks for new ones
-        every 5 s, and reads them from their first record.
-
-        The other arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
-        """
-        check_running("this client")
-        make: Any = self._client.multi_topic_consumer  # no overload has all arguments
-        made = make(
-            topics,
-            start=start,
-            end=end,
-            since=since,
-            before=before,
-            key=key,
-            contains=contains,
-            follow=follow,
-            max_bytes=max_bytes,
-            prefetch_bytes=prefetch_bytes,
-            retry_timeout_s=retry_timeout_s,
-            checkpoint=checkpoint,
-            fencing_token=fencing_token,
-            codec=codec,
-            group=group,
-            auto_commit_s=auto_commit_s,
-        )
-        from quorumlog.client.blocking.consumer import MultiTopicConsumer
-        from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
-
-        if isinstance(made, AsyncMultiTopicConsumer):
-            return MultiTopicConsumer(made, self._background)
-        from quorumlog.client.blocking.group_consumer import GroupConsumer
-
-        return GroupConsumer(made, self._background)
 
     def fetch(
         self,

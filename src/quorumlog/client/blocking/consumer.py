@@ -1,20 +1,19 @@
-"""The consumers of ``Client``, for programs without asyncio.
+"""``Consumer``, for programs without asyncio.
 
-The consumer itself runs in the client's background event loop, and fills its cursor there. The
-program's thread takes the records from the cursor without the loop. The methods that return records
-follow the rules of ``runtime/cursor.py``, so an exception of a signal handler loses none.
+The ``AsyncConsumer`` that it wraps runs in the client's background event loop, and fills its cursor
+there. The program's thread takes the records from the cursor without the loop. The methods that
+return records follow the rules of ``runtime/cursor.py``, so an exception of a signal handler loses
+none. They check their arguments themselves: after a wrapper's call, a signal handler could run.
 """
 
-import contextlib
 import threading
-from abc import abstractmethod
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import Any, Generic, Self, overload
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, cast, overload
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.checks import number_of_seconds
 from quorumlog._shared.handlers.defaults import (
@@ -24,19 +23,19 @@ from quorumlog._shared.handlers.defaults import (
     DEFAULT_RETRY_DELAY_S,
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
-from quorumlog.client.consuming.consumer import AsyncConsumer
-from quorumlog.client.consuming.multi_topic import AsyncMultiTopicConsumer
-from quorumlog.client.consuming.record_source import (
-    ArrowStream,
-    AsyncRecordSource,
-    in_time,
-    record_limit,
-)
-from quorumlog.client.consuming.rotation import FillFactor
-from quorumlog.client.consuming.standalone import AsyncStandaloneSource
+from quorumlog.client.consuming.consumer import ArrowStream, AsyncConsumer, in_time, record_limit
+from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
+from quorumlog.client.consuming.standalone import StandaloneMode
+from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, QuorumlogError, WrongContext
 from quorumlog.types import Start, V
+
+if TYPE_CHECKING:
+    from pyarrow import RecordBatchReader
+
+    from quorumlog.client.blocking.group_consumer import GroupTransaction
+    from quorumlog.client.groups.consumer import GroupMode
 
 
 class Batches(Generic[V]):
@@ -61,60 +60,129 @@ class Batches(Generic[V]):
         self._is_closed = True
 
 
-class RecordSource(Generic[V]):
-    """The base class of synchronous consumers. Iterate over it for single records, or over
-    :meth:`batches` for the batches as they were written. Both can be mixed.
+class _ModeCalls(Protocol):
+    """How the program's thread calls the mode of its consumer, which runs in the event loop."""
 
-    Only one thread can iterate at a time. Any thread can stop or close the consumer.
+    def begin_loop(self) -> None:
+        """The calling thread begins to iterate. The cursor may have pages already."""
+
+    def begin_work(self, concurrency: int) -> None:
+        """The calling thread begins ``work``."""
+
+    def fill(self, timeout_s: float | None, max_records: int) -> bool | None:
+        """As ``ConsumerMode.fill``."""
+
+    def await_assignment(self) -> None:
+        """Let a new member of a group wait for its partitions."""
+
+    def position(self, position: Callable[[], int]) -> int: ...
+
+    def pause(self, pause: Callable[[], None]) -> None: ...
+
+    def close(self) -> None: ...
+
+    def close_after(self, kind: type[BaseException]) -> None:
+        """As ``ConsumerMode.close_after``."""
+
+
+class Consumer(Generic[V]):
+    """A consumer of one topic or several, with or without a group. ``Client.consumer`` creates it,
+    and ``AsyncConsumer`` describes its order and errors. Most programs need only :meth:`work` and
+    :meth:`stop`.
+
+    For a loop of your own, iterate over the consumer or over :meth:`batches`. Both can be mixed.
+    With a group or a checkpoint, such a loop needs ``auto_commit_s``. Only one thread can iterate
+    at a time. Any thread can stop or close the consumer.
+
+    Attributes:
+        topic: empty if the consumer was created with a list of topics, or with a prefix.
+        group: the name of its consumer group, or None.
     """
 
-    def __init__(self, source: AsyncRecordSource[V], background: BackgroundLoop) -> None:
+    def __init__(self, consumer: AsyncConsumer[V], background: BackgroundLoop) -> None:
+        """Use ``client.consumer``."""
+        self.topic = consumer.topic
+        self.group = consumer.group
+        self._consumer = consumer
         self._background = background
-        self._source = source
-        self._cursor = source._cursor
-        self._note_read = source._note_read
-        self._steps = source._steps
+        self._mode = consumer._mode
+        self._member = consumer._member
+        self._cursor = consumer._cursor
         self._fill_factor = FillFactor()
-        self.group = source.group
+        self._calls: _ModeCalls
+        if isinstance(self._mode, StandaloneMode):
+            self._calls = _StandaloneCalls(self._mode, background)
+        else:
+            from quorumlog.client.blocking.group_consumer import GroupCalls
+
+            self._calls = GroupCalls(cast("GroupMode[V]", self._mode), background)
 
     def __enter__(self) -> Self:
-        self._background.run(self._source.open())
+        self.open()
         return self
 
-    @abstractmethod
-    def _wait(self, timeout_s: float | None) -> bool | None:
-        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self._calls.close_after(kind)
 
-    @abstractmethod
-    def _position(self, position: Callable[[], int]) -> int: ...
+    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+        self._calls.begin_loop()
+        return self
 
-    @abstractmethod
-    def _pause(self, pause: Callable[[], None]) -> None: ...
+    def _wait(self, timeout_s: float | None, max_records: int | None = None) -> bool | None:
+        if max_records is None:
+            max_records = self._fill_factor.next(self._cursor.filled_count) * FILL_RECORDS
+        return self._calls.fill(timeout_s, max_records)
+
+    def close(self) -> None:
+        """Stop reading, and leave the group if there is one. Can be called again.
+
+        If ``auto_commit_s`` is a number, this first commits the records after which the program has
+        asked for more. It never counts the last records that were returned, and neither does a
+        ``commit()`` in ``on_revoked``: pass them to :meth:`commit` if they are finished.
+
+        A member with ``on_revoked`` calls it, and commits here only after it has returned.
+        """
+        self._calls.close()
 
     @property
-    def topic(self) -> str:
-        """Empty if the consumer was created with a list of topics, or with a prefix."""
-        return self._source.topic
+    def partitions(self) -> tuple[int, ...]:
+        """The numbers of the partitions in :attr:`assignment`, for a consumer of one topic. Before
+        its first read, a member of a group waits here for them.
+
+        Raises:
+            InvalidArgument: the consumer has a list of topics or a prefix. Or it is a new member
+                with rebalance callbacks, which gets its partitions only during a read.
+        """
+        if self.topic:
+            self._calls.await_assignment()
+        return self._consumer.partitions
 
     @overload
-    def position(self, partition: int) -> int: ...
+    def position(self, partition: int | TopicPartition) -> int: ...
 
     @overload
     def position(self, topic: str, partition: int) -> int: ...
 
-    def position(
-        self, *arguments: Any, topic: str | None = None, partition: int | None = None
-    ) -> int:
+    def position(self, *arguments: Any, topic: str | None = None, partition: Any = None) -> int:
         """Return the offset from which this consumer continues in one of its partitions: that of
         the next record, or of a removed one before it. It can be ahead of the committed offset.
 
         Call ``position(partition)``, or with several topics ``position(topic, partition)``.
+        Here and in ``seek``, ``pause`` and ``resume``, a ``TopicPartition`` stands for both.
         """
-        position: Callable[..., int] = self._source.position
-        return self._position(partial(position, *arguments, topic=topic, partition=partition))
+        position: Callable[..., int] = self._consumer.position
+        return self._calls.position(partial(position, *arguments, topic=topic, partition=partition))
 
     @overload
-    def seek(self, partition: int, start: Start) -> None: ...
+    def seek(self, partition: int | TopicPartition, start: Start) -> None: ...
 
     @overload
     def seek(self, topic: str, partition: int, start: Start) -> None: ...
@@ -123,7 +191,7 @@ class RecordSource(Generic[V]):
         self,
         *arguments: Any,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: Any = None,
         start: Start | None = None,
     ) -> None:
         """Continue from ``start`` in one of this consumer's partitions.
@@ -138,18 +206,16 @@ class RecordSource(Generic[V]):
         Raises:
             InvalidArgument: this consumer does not read the partition, or another member has it.
         """
-        seek: Callable[..., Any] = self._source.seek
+        seek: Callable[..., Any] = self._consumer.seek
         self._background.run(seek(*arguments, topic=topic, partition=partition, start=start))
 
     @overload
-    def pause(self, partition: int | None = None) -> None: ...
+    def pause(self, partition: int | TopicPartition | None = None) -> None: ...
 
     @overload
     def pause(self, topic: str | None = None, partition: int | None = None) -> None: ...
 
-    def pause(
-        self, *arguments: Any, topic: str | None = None, partition: int | None = None
-    ) -> None:
+    def pause(self, *arguments: Any, topic: str | None = None, partition: Any = None) -> None:
         """Return no records of some partitions until :meth:`resume`. Choose this while they cannot
         be processed and others can. A consumer that is only slow needs no pause.
 
@@ -162,20 +228,18 @@ class RecordSource(Generic[V]):
         assigned are ignored, except by ``pause(partition)`` before the first read. Continue to ask
         for records: partitions move to other members only then.
         """
-        pause: Callable[..., None] = self._source.pause
-        self._pause(partial(pause, *arguments, topic=topic, partition=partition))
+        pause: Callable[..., None] = self._consumer.pause
+        self._calls.pause(partial(pause, *arguments, topic=topic, partition=partition))
 
     @overload
-    def resume(self, partition: int | None = None) -> None: ...
+    def resume(self, partition: int | TopicPartition | None = None) -> None: ...
 
     @overload
     def resume(self, topic: str | None = None, partition: int | None = None) -> None: ...
 
-    def resume(
-        self, *arguments: Any, topic: str | None = None, partition: int | None = None
-    ) -> None:
+    def resume(self, *arguments: Any, topic: str | None = None, partition: Any = None) -> None:
         """Continue at the position in paused partitions, which are named as in :meth:`pause`."""
-        resume: Callable[..., None] = self._source.resume
+        resume: Callable[..., None] = self._consumer.resume
         self._background.call(partial(resume, *arguments, topic=topic, partition=partition))
 
     def work(
@@ -223,7 +287,7 @@ class RecordSource(Generic[V]):
         from quorumlog._shared.handlers.options import RecordOptions
         from quorumlog.client.consuming.work import check_follow
 
-        check_follow(follow, is_following=not self._source._is_bounded)
+        check_follow(follow, is_following=not self._mode.options.is_bounded)
         options = RecordOptions(
             concurrency,
             retry_delay_s,
@@ -235,12 +299,9 @@ class RecordSource(Generic[V]):
             batch_wait_s=batch_wait_s,
             max_attempts=max_attempts,
         )
-        source = self._source._work_source(dead_letter_topic, options.grace_s)
-        self._prepare_work(options.concurrency)
+        source = self._mode.work_source(dead_letter_topic, options.grace_s)
+        self._calls.begin_work(options.concurrency)
         work_in_threads(source, handler, options, stop, self._background)
-
-    def _prepare_work(self, concurrency: int) -> None:
-        """This runs in the thread that calls :meth:`work`."""
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
@@ -250,9 +311,23 @@ class RecordSource(Generic[V]):
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
-        self._source.stop()
+        self._consumer.stop()
 
-    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "lazy.RecordBatchReader":
+    def transaction(self, records: Finished | None = None) -> "GroupTransaction":
+        """Begin outputs that are committed together with ``records``. It needs a group, and outside
+        of ``work`` also ``auto_commit_s=None``. Choose this to write each output exactly once.
+
+        Args:
+            records: a record, a batch, or a list of them. The commit raises InvalidArgument if it
+                would pass an earlier record that is not committed. None: the records of the
+                calling handler, or in a loop the only record that is not committed.
+        """
+        member = self._consumer._transacting_member()
+        from quorumlog.client.blocking.group_consumer import GroupTransaction
+
+        return GroupTransaction(member, records, self._background)
+
+    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "RecordBatchReader":
         """Return the records as an Arrow stream, which Polars, DuckDB and pandas read.
 
         Choose this to fill a data frame, because it creates no object for each record.
@@ -261,8 +336,8 @@ class RecordSource(Generic[V]):
         several topics also ``topic``. The codec is not used. Needs ``quorumlog[arrow]``.
 
         The stream moves the position, so ``commit`` can follow its end. Until a ``commit`` or
-        ``seek``, each further stream begins where the first one began. In a group, a stream ends
-        automatic commits, and the consumer must have no rebalance callbacks.
+        ``seek``, each further stream begins where the first one began. A stream ends automatic
+        commits. In a group, the consumer must have no rebalance callbacks.
 
         Args:
             json: replace ``value`` with ``tombstone`` and a column for each field of the JSON
@@ -274,21 +349,37 @@ class RecordSource(Generic[V]):
             InvalidArgument: the read has no end, or a partition is paused.
             UndecodableValue: a value is no JSON object, or does not fit the columns.
         """
-        stream = ArrowStream(self._source, json, schema)
+        stream = ArrowStream(self._consumer, json, schema)
         # Here an error keeps its class. A library that reads the stream passes only its text on.
-        self._background.run(self._source.open())
+        self._background.run(self._consumer.open())
         lists = iter(lambda: self._background.run(stream.take()), [])
         return stream.frames.reader(chain.from_iterable(lists), stream.finish)
+
+    @property
+    def __arrow_c_stream__(self) -> Callable[..., object]:
+        """Export :meth:`to_arrow` through the Arrow PyCapsule interface. A member of a group lacks
+        this, so that libraries iterate over it, which keeps its automatic commits."""
+        if self.group is not None:
+            raise AttributeError("a member of a group exports no stream: pass its `to_arrow()`")
+        return self._export_stream
+
+    def _export_stream(self, requested_schema: object = None) -> object:
+        return self.to_arrow().__arrow_c_stream__(requested_schema)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     @property
     def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it. Without a group,
-        it stays false at the end of a read without ``follow``: iterate over such a consumer."""
-        return self._cursor.is_stopped
+        """Whether :meth:`stop` was called, or a consumer with an end has reached it. A loop around
+        ``getmany`` or ``next_batch`` checks it."""
+        return self._cursor.is_stopped or self._mode.is_at_end
 
     def __next__(self) -> ConsumedRecord[V]:
+        member = self._member
+        if member is not None:
+            now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
+            if now_s() >= member.step_at_s:
+                self._cursor.clear()
         while (record := self._cursor.take()) is None:
             if not self._wait(None):
                 raise StopIteration
@@ -297,23 +388,27 @@ class RecordSource(Generic[V]):
     def batches(self) -> Iterator[ConsumedBatch[V]]:
         """Iterate over the records in the batches in which they were written. Choose this for
         speed if those are large. The position moves when a batch is returned."""
-        next_batch = self._next_batch if self.group else self.next_batch  # which a program may wrap
-        return Batches(next_batch)
+        return Batches(self._next_batch)
 
-    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        """Return the next batch, or None at the end. An interrupted call loses no records.
+    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
+        """Return the next batch. An interrupted call loses no records.
 
-        Choose this over :meth:`batches` if the wait needs a timeout.
+        Choose this over :meth:`batches` if the wait needs a timeout, and let the loop check
+        :attr:`is_stopped`.
 
         Raises:
-            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
+            TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` has ended the wait.
+            Closed: the consumer has reached its end, or an earlier call has reported the stop.
         """
         timeout_s = None if timeout_s is None else _seconds(timeout_s)
-        return self._next_batch(timeout_s)
+        batch = self._next_batch(timeout_s)
+        if batch is None:
+            raise self._mode.report_end()
+        return batch
 
     def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        steps = self._steps
-        if steps is not None and steps.now_s() >= steps.step_at_s:
+        member = self._member
+        if member is not None and member.now_s() >= member.step_at_s:
             self._cursor.clear()
         while (batch := self._cursor.take_batch()) is None:
             if not in_time(self._wait(timeout_s), timeout_s):
@@ -323,131 +418,30 @@ class RecordSource(Generic[V]):
     def getmany(
         self, timeout_s: float = 0.0, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
-        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
-        there is none in time. The list ends before an undecodable record, for which the next call
-        raises. Choose this for a polling loop that has other work between its reads."""
+        """Return up to ``max_records`` (5,000) records that have arrived, or an empty list if there
+        is none within ``timeout_s``. Choose this for a polling loop that has other work between its
+        reads. Without a group, the records of a list are from one partition. The list ends before
+        an undecodable record, for which the next call raises."""
         timeout_s = _seconds(timeout_s)
         limit = record_limit(max_records)
-        self._note_read(threading.current_thread())
+        self._mode.note_read(threading.current_thread())
+        if self._member is not None:  # each list begins with a check of its lease
+            if not self._wait(timeout_s, limit):
+                return []
+            return self._cursor.take_many(limit)
         while not (records := self._cursor.take_many(limit, max_pages=1)):
             if not self._wait(timeout_s):
                 return []
         return records
 
-
-def _seconds(timeout_s: Any) -> Any:
-    """Released programs may pass a negative timeout, and None to ``getmany``."""
-    return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
-
-
-class StandaloneSource(RecordSource[V]):
-    """The base class of synchronous consumers without a group."""
-
-    _source: AsyncStandaloneSource[V]
-
-    def __init__(self, source: AsyncStandaloneSource[V], background: BackgroundLoop) -> None:
-        super().__init__(source, background)
-        self._waiting_thread: int | None = None
-        self._on_drop = background.on_drop(self, source._close)
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        if kind is None:
-            self.close()
-        else:
-            with contextlib.suppress(QuorumlogError):  # the program keeps its own exception
-                self._close()
-
-    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        if self._source._checkpoint is not None:
-            self._note_read(threading.current_thread())  # the cursor may have pages already
-        return self
-
-    # Not for members of groups: libraries iterate over those, so that they commit automatically.
-    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        """Export :meth:`to_arrow` through the Arrow PyCapsule interface."""
-        return self.to_arrow().__arrow_c_stream__(requested_schema)
-
-    def close(self) -> None:
-        """Stop reading. Can be called again.
-
-        If ``auto_commit_s`` is a number, this first commits the records after which the program has
-        asked for more. It never counts the last records that were returned.
-        """
-        self._close()
-
-    def _pause(self, pause: Callable[[], None]) -> None:
-        async def run() -> None:
-            await self._source.open()
-            pause()
-
-        self._background.run(run())
-
-    def _wait(self, timeout_s: float | None) -> bool | None:
-        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
-        thread = threading.get_ident()
-        if self._waiting_thread not in (None, thread):
-            raise WrongContext(
-                "another thread waits for the next record of this consumer: use a consumer from "
-                "one thread at a time, and pass records on to other threads through a queue.Queue"
-            )
-        try:
-            self._waiting_thread = thread
-            self._note_read(threading.current_thread())
-            self._source._fill_factor = self._fill_factor.next(self._cursor.filled_count)
-            return self._background.run(self._source._fill(timeout_s))
-        finally:
-            self._waiting_thread = None
-
-    def _close(self) -> None:
-        with contextlib.suppress(Closed):
-            self._background.run(self._source._end())
-        self._on_drop.detach()
-
-    def _position(self, position: Callable[[], int]) -> int:
-        return position()  # without the event loop, so it also works after the client has closed
-
-
-class Consumer(StandaloneSource[V]):
-    """A consumer of the partitions of one topic. ``Client.consumer`` creates it. ``AsyncConsumer``
-    describes its behaviour and errors.
-
-    Choose it to replay a topic, or if one process reads all of it. To share the partitions among
-    processes, add ``group=``, which keeps all of these methods.
-    """
-
-    def __init__(self, consumer: AsyncConsumer[V], background: BackgroundLoop) -> None:
-        super().__init__(consumer, background)
-        self._consumer = consumer
-
-    def seek_to_beginning(self) -> None:
-        """Continue from the first record of each of this consumer's partitions. Choose this to read
-        everything again in spite of committed offsets, which take precedence over ``start``.
-
-        A new member of a group first waits for its share of the partitions. Those that it gets
-        later continue at their committed offsets: to replay each one, seek in ``on_assigned``.
-
-        Raises:
-            InvalidArgument: a member has no partition.
-        """
-        self._background.run(self._consumer._require_partitions())
-        for partition in self.partitions:
-            self.seek(partition, "earliest")  # which a program may wrap
-
-    # tools/blocking.py writes the rest of this class: run `make pages`.
-
     def open(self) -> None:
-        """Find the first offset of every partition and begin to read. Can be called again.
+        """Begin to read. Entering the ``with`` block calls this. Can be called again.
 
-        With the start ``latest``, the consumer returns the records that are appended after this
-        call.
+        Without a group, this finds the first offset of every partition. With the start ``latest``,
+        the consumer returns the records that are appended after this call. To handle a bad
+        ``start`` with ``seek``, call it before the block.
 
-        Entering the ``with`` block calls this. To handle a bad ``start`` with ``seek``, call it
-        before the block.
+        With a group, this joins it. Partitions are assigned while the program iterates.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, OffsetOutOfRange, InvalidArgument.
@@ -457,84 +451,21 @@ class Consumer(StandaloneSource[V]):
         self._background.run(self._consumer.open())
 
     @property
-    def assignment(self) -> "list[lazy.TopicPartition]":
-        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
-        code that serves consumers of one topic and of several.
-        """
-        return self._consumer.assignment
-
-    def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
-        """Return the current end of every partition: the offset that its next record will get.
-
-        Choose this to show progress. To stop at the end, create the consumer with ``follow=False``.
-        A consumer of several topics needs ``topic``. In a group, the result includes the partitions
-        of the other members.
-        """
-        return self._background.run(self._consumer.end_offsets(topic=topic))
-
-    @property
     def topic_id(self) -> str:
-        """The id of the topic. Store it together with positions. Empty before :meth:`open`."""
+        """The id of the topic. Store it together with positions. Empty before :meth:`open`, and for
+        a list of topics or a prefix.
+        """
         return self._consumer.topic_id
 
     @property
-    def partitions(self) -> tuple[int, ...]:
-        """The partitions that this consumer reads, sorted. Empty before :meth:`open`."""
-        return self._consumer.partitions
+    def assignment(self) -> list[TopicPartition]:
+        """The partitions that this consumer reads now, sorted."""
+        return self._consumer.assignment
 
     @property
-    def paused(self) -> tuple[int, ...]:
+    def paused(self) -> list[TopicPartition]:
         """The partitions that are paused, sorted."""
         return self._consumer.paused
-
-    def commit(self, records: Finished | None = None, *, rewind: bool = False) -> dict[int, int]:
-        """Move the checkpoint past ``records``, or past all records that were returned.
-
-        Call this in a loop of your own: :meth:`work` commits by itself.
-        It first waits for the records that the client's producers have accepted.
-        The checkpoint is replicated and durable when this returns. The next consumer with this
-        checkpoint begins there. Returns the new offsets of the partitions where it changed. It
-        moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
-        the same checkpoint at the same time.
-
-        Args:
-            records: a record, a batch, or a list of them. Each also stands for the earlier records
-                of its partition. From then on, this consumer makes no automatic commits.
-
-        Raises:
-            InvalidArgument: the consumer has no checkpoint, or has not reached one of ``records``.
-            TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
-                is unchanged.
-            StaleFencingToken: a partition whose position has moved has a newer token than the
-                consumer. Its checkpoint is unchanged.
-            Unavailable, OutcomeUnknown: as ``Client.commit_checkpoint``.
-        """
-        return self._background.run(self._consumer.commit(records, rewind=rewind))
-
-
-class MultiTopicConsumer(StandaloneSource[V]):
-    """A consumer of several topics. ``Client.multi_topic_consumer`` creates it.
-    ``AsyncMultiTopicConsumer`` describes its behaviour and errors.
-
-    Choose it if one loop or handler serves several topics, or all topics with a prefix.
-    """
-
-    def __init__(self, consumer: AsyncMultiTopicConsumer[V], background: BackgroundLoop) -> None:
-        super().__init__(consumer, background)
-        self._consumer = consumer
-
-    # tools/blocking.py writes the rest of this class: run `make pages`.
-
-    def open(self) -> None:
-        """Find the first offset of every partition and begin to read, as ``Consumer.open`` does."""
-        self._background.run(self._consumer.open())
-
-    @property
-    def assignment(self) -> "list[lazy.TopicPartition]":
-        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
-        code that serves consumers of one topic and of several.
-        """
-        return self._consumer.assignment
 
     def seek_to_beginning(self) -> None:
         """Continue from the first record of each of this consumer's partitions. Choose this to read
@@ -557,28 +488,95 @@ class MultiTopicConsumer(StandaloneSource[V]):
         """
         return self._background.run(self._consumer.end_offsets(topic=topic))
 
-    @property
-    def partitions(self) -> dict[str, tuple[int, ...]]:
-        """The partitions that this consumer reads, by topic. Empty before :meth:`open`."""
-        return self._consumer.partitions
-
-    @property
-    def topic_id(self) -> str:
-        """Empty, because each of the topics has its own id."""
-        return self._consumer.topic_id
-
-    @property
-    def paused(self) -> dict[str, tuple[int, ...]]:
-        """The partitions that are paused, by topic."""
-        return self._consumer.paused
-
     def commit(
         self, records: Finished | None = None, *, rewind: bool = False
-    ) -> dict[str, dict[int, int]]:
-        """Move the checkpoints past ``records``, or past all records that were returned, as
-        ``Consumer.commit`` does. Returns the new offsets by topic and partition.
+    ) -> dict[TopicPartition, int]:
+        """Move the group or the checkpoint past ``records``, or past all records that were
+        returned. Returns the new offsets of the partitions where it has changed.
 
-        The topics are committed one after the other, so some may be committed when an error is
-        raised.
+        Call this in a loop of your own: :meth:`work` commits by itself. It first waits for the
+        records that the client's producers have accepted. The offsets are replicated and durable
+        when this returns.
+
+        After a failed commit, a member continues at the offsets that its group has. It ignores
+        records whose partition was revoked.
+
+        The checkpoints of several topics are committed one after the other, so some may have moved
+        when an error is raised. A ``RuntimeWarning`` says once if another consumer commits the same
+        checkpoint at the same time.
+
+        Args:
+            records: a record, a batch, or a list of them. Each also stands for the earlier records
+                of its partition. From then on, this consumer makes no automatic commits.
+            rewind: let a committed offset move back. Without ``records``, a member of a group
+                always stores its positions, also after a backward ``seek``.
+
+        Raises:
+            InvalidArgument: the consumer has no group and no checkpoint, or it has a checkpoint and
+                has not reached one of ``records``.
+            AssignmentLost: other members may have the partitions. Nothing was stored.
+            TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
+                is unchanged.
+            StaleFencingToken: a partition whose position has moved has a newer token than the
+                consumer. Its checkpoint is unchanged.
+            Unavailable, OutcomeUnknown: no answer within the timeout.
         """
         return self._background.run(self._consumer.commit(records, rewind=rewind))
+
+
+def _seconds(timeout_s: Any) -> Any:
+    """A timeout that was computed from a deadline may be negative."""
+    return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
+
+
+class _StandaloneCalls:
+    """``_ModeCalls`` without a group. When this object is garbage, the consumer stops reading."""
+
+    def __init__(self, mode: StandaloneMode[Any], background: BackgroundLoop) -> None:
+        self._mode = mode
+        self._background = background
+        self._waiting_thread: int | None = None
+        self._on_drop = background.on_drop(self, mode.abort)
+
+    def begin_loop(self) -> None:
+        if self._mode.options.checkpoint is not None:
+            self._mode.note_read(threading.current_thread())
+
+    def begin_work(self, concurrency: int) -> None:
+        pass
+
+    def fill(self, timeout_s: float | None, max_records: int) -> bool | None:
+        thread = threading.get_ident()
+        if self._waiting_thread not in (None, thread):
+            raise WrongContext(
+                "another thread waits for the next record of this consumer: use a consumer from "
+                "one thread at a time, and pass records on to other threads through a queue.Queue"
+            )
+        try:
+            self._waiting_thread = thread
+            self._mode.note_read(threading.current_thread())
+            return self._background.run(self._mode.fill(timeout_s, max_records))
+        finally:
+            self._waiting_thread = None
+
+    def await_assignment(self) -> None:
+        pass
+
+    def position(self, position: Callable[[], int]) -> int:
+        return position()  # without the event loop, so it also works after the client has closed
+
+    def pause(self, pause: Callable[[], None]) -> None:
+        async def run() -> None:
+            await self._mode.open()
+            pause()
+
+        self._background.run(run())
+
+    def close(self) -> None:
+        with suppress(Closed):
+            self._background.run(self._mode.close())
+        self._on_drop.detach()
+
+    def close_after(self, kind: type[BaseException]) -> None:
+        with suppress(QuorumlogError):
+            self.close()

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
 from quorumlog.client.blocking.topic_log import TopicLog
 from quorumlog.client.defaults import DEFAULT_TTL_S
 from quorumlog.eventstore.event_types import EventTypes
@@ -48,7 +49,7 @@ class TopicEventStore(EventStore):
         subject_keys: SubjectKeys | None,
         snapshots: SnapshotStore,
         queue: "Callable[..., lazy.Queue[Event]]",
-        group_consumer: "Callable[..., lazy.GroupConsumer[Event]]",
+        consumer: "Callable[..., lazy.Consumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -56,7 +57,7 @@ class TopicEventStore(EventStore):
         self._snapshots = snapshots
         self._check_may_erase = log._check_may_erase
         self._queue = queue
-        self._group_consumer = group_consumer
+        self._consumer = consumer
 
     def queue(
         self,
@@ -92,17 +93,17 @@ class TopicEventStore(EventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.GroupConsumer[Event]":
+    ) -> "lazy.Consumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at
         once, use ``queue``.
 
         One member at a time gets all events in their order. The arguments are those of
-        ``client.group_consumer``. Close the consumer before the store.
+        ``client.consumer``. Close the consumer before the store.
         """
-        return self._group_consumer(
-            group,
+        return self._consumer(
+            group=checks.text("group", group),
             start=start,
             follow=follow,
             auto_commit_s=auto_commit_s,

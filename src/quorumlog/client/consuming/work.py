@@ -9,6 +9,7 @@ from quorumlog._base.runtime import checks
 from quorumlog._shared.handlers.failures import postponement, reason_of, span_of
 from quorumlog._shared.handlers.source import CallBack, Read, ReadSize, Runner, Source
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
+from quorumlog.client.consuming.mode import ConsumerOptions
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.consuming.wakeup import Wakeup
@@ -176,61 +177,61 @@ class TopicSource(Source):
 
 
 class _Consumer(Protocol):
-    """The part of ``AsyncStandaloneSource`` that ``work`` needs."""
+    """The part of ``StandaloneMode`` that ``work`` needs."""
 
-    _services: ReaderServices
-    _checkpoint: str | None
-    _auto_commit_s: float | None
-    _wakeup: Wakeup
+    services: ReaderServices
+    options: ConsumerOptions[Any]
+    auto_commit_s: float | None
+    wakeup: Wakeup
 
-    def _end_work(self) -> None: ...
+    def end_work(self) -> None: ...
 
-    def _reads(self, topic: str) -> bool: ...
+    def reads(self, topic: str) -> bool: ...
 
-    def _places(self) -> list[tuple[str, int]]: ...
+    def places(self) -> list[tuple[str, int]]: ...
 
-    def _return_to_unfinished(self, topic: str, partition: int) -> None: ...
+    def return_to_unfinished(self, topic: str, partition: int) -> None: ...
 
-    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None: ...
+    def set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None: ...
 
-    async def _fill(self, timeout_s: float | None) -> bool | None: ...
+    async def fill(self, timeout_s: float | None) -> bool | None: ...
 
-    async def _commit_processed(self, *, has_finished: bool) -> None: ...
+    async def commit_processed(self, *, has_finished: bool) -> None: ...
 
 
 class CheckpointSource(TopicSource):
     """A consumer without a group. Without a checkpoint, only its position says what is finished."""
 
     def __init__(self, consumer: _Consumer, dead_letter_topic: str | None) -> None:
-        super().__init__(consumer._wakeup, consumer._services, dead_letter_topic)
-        self.name = consumer._checkpoint or ""
-        self.commit_interval_s = consumer._auto_commit_s or self.commit_interval_s
+        super().__init__(consumer.wakeup, consumer.services, dead_letter_topic)
+        self.name = consumer.options.checkpoint or ""
+        self.commit_interval_s = consumer.auto_commit_s or self.commit_interval_s
         self._consumer = consumer
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
-        self._consumer._wakeup.begin_work(self)
+        self._consumer.wakeup.begin_work(self)
         super().attach(runner, call_back)
 
     def _reads(self, topic: str) -> bool:
-        return self._consumer._reads(topic)
+        return self._consumer.reads(topic)
 
     def count_partitions(self) -> int:
-        return len(self._consumer._places())
+        return len(self._consumer.places())
 
     async def wait(self) -> bool:
-        return bool(await self._consumer._fill(None))
+        return bool(await self._consumer.fill(None))
 
     def wake(self) -> None:
-        self._consumer._wakeup.notify()
+        self._consumer.wakeup.notify()
 
     def set_stalled(self, partition: Any, is_stalled: bool) -> None:
         topic, number = partition
-        self._consumer._set_stalled(topic, number, is_stalled)
+        self._consumer.set_stalled(topic, number, is_stalled)
 
     async def commit(self, *, is_last: bool) -> None:
         try:
-            if self._consumer._checkpoint is not None:
-                await self._consumer._commit_processed(has_finished=True)
+            if self._consumer.options.checkpoint is not None:
+                await self._consumer.commit_processed(has_finished=True)
         except QuorumlogError as error:
             if is_last or not can_retry(error):
                 raise
@@ -238,9 +239,9 @@ class CheckpointSource(TopicSource):
     def rewind(self, partitions: Collection[Any]) -> None:
         self.cursor.clear()
         for topic, partition in partitions:
-            self._consumer._return_to_unfinished(topic, partition)
+            self._consumer.return_to_unfinished(topic, partition)
             self.window.forget((topic, partition))
 
     def close(self) -> None:
         super().close()
-        self._consumer._end_work()
+        self._consumer.end_work()

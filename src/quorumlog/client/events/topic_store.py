@@ -10,6 +10,7 @@ from functools import partial
 from typing import Literal
 
 from quorumlog._base import lazy
+from quorumlog._base.runtime import checks
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_TTL_S
 from quorumlog.client.events.topic_log import AsyncTopicLog
@@ -35,7 +36,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         subject_keys: SubjectKeys | None,
         snapshots: AsyncSnapshotStore,
         queue: "Callable[..., lazy.AsyncQueue[Event]]",
-        group_consumer: "Callable[..., lazy.AsyncGroupConsumer[Event]]",
+        consumer: "Callable[..., lazy.AsyncConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -43,7 +44,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         self._snapshots = snapshots
         self._check_may_erase = log._check_may_erase
         self._queue = queue
-        self._group_consumer = group_consumer
+        self._consumer = consumer
 
     def queue(
         self,
@@ -79,17 +80,17 @@ class AsyncTopicEventStore(AsyncEventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.AsyncGroupConsumer[Event]":
+    ) -> "lazy.AsyncConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at
         once, use ``queue``.
 
         One member at a time gets all events in their order. The arguments are those of
-        ``client.group_consumer``. Close the consumer before the store.
+        ``client.consumer``. Close the consumer before the store.
         """
-        return self._group_consumer(
-            group,
+        return self._consumer(
+            group=checks.text("group", group),
             start=start,
             follow=follow,
             auto_commit_s=auto_commit_s,

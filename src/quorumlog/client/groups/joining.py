@@ -30,7 +30,7 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import as_future, gather, start_task
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.reader import ReaderServices
-from quorumlog.client.consuming.topic_finder import MAX_TOPICS, TopicFinder
+from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.older_members import next_generation
 from quorumlog.client.metrics import Recorder
@@ -154,14 +154,6 @@ class GroupServices:
 def checked_name(what: str, name: object) -> str:
     checked = checks.text(what, name)
     check_name(what, checked, MAX_GROUP_CHARACTERS)
-    return checked
-
-
-def checked_topics(topics: object) -> list[str]:
-    names = topics if isinstance(topics, Iterable) and not isinstance(topics, str) else [topics]
-    checked = list(dict.fromkeys(checks.text("a topic", each) for each in names))
-    if not 1 <= len(checked) <= MAX_TOPICS:
-        raise InvalidArgument(f"topics must have 1 to {MAX_TOPICS} names, not {len(checked)}")
     return checked
 
 

@@ -47,6 +47,7 @@ from quorumlog._base.program_warnings import warn_of_loss
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import Tasks, after_failure
 from quorumlog.client.consuming.consumed import prepare_codec
+from quorumlog.client.consuming.mode import Callback
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
 from quorumlog.client.consuming.reader_set import ReaderSet
 from quorumlog.client.consuming.record_pages import RecordCursor
@@ -122,7 +123,7 @@ _NOT_RENEWED: Final = "no renewal of its lease was confirmed"
 
 @dataclass(frozen=True, slots=True)
 class MemberOptions(Generic[V]):
-    """The arguments of ``AsyncClient.group_consumer``, which describes them."""
+    """The arguments of ``AsyncClient.consumer``, which describes them."""
 
     start: Start
     auto_commit_s: float | None
@@ -143,9 +144,6 @@ class Rebalance(NamedTuple):
 
     kind: Literal["assigned", "revoked", "lost"]
     partitions: list[TopicPartition]
-
-
-Callback = Callable[[list[TopicPartition]], object]
 
 
 class Callbacks(NamedTuple):

@@ -157,7 +157,7 @@ class AsyncQueue(KeepsFormerNames, Generic[V]):
         if is_compacted and not await _works_on(services, topic, self.group):
             raise InvalidArgument(
                 f"topic {topic!r} is compacted, so a later record of the same key would delete an "
-                "unfinished job: use another topic, or `client.group_consumer` if only the last "
+                "unfinished job: use another topic, or a consumer group if only the last "
                 "record of each key matters"
             )
         dead_letters = dead_letter_topic(topic, self.group)

@@ -5,8 +5,11 @@ from typing import Any, Final, cast
 from zlib import crc32
 
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.consuming.mode import ConsumerOptions
 from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.groups.consumer import member_options
 from quorumlog.client.groups.jobs import Delivery
+from quorumlog.client.groups.joining import checked_name
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.owned import Owned
 from quorumlog.client.groups.session import Outcome, ReadAheadBudget, Session
@@ -40,8 +43,11 @@ class RelayedMember(Member[Any]):
     itself, within its own memory budget."""
 
     def __init__(self, client: AsyncClient, topic: str, group: str, start: Start) -> None:
-        usual = client.group_consumer(topic, group, start=start, auto_commit_s=None)._member
-        super().__init__(client._groups, group, [topic], usual.options)
+        options: ConsumerOptions[Any] = ConsumerOptions(
+            topics=[topic], topic=topic, group=group, start=start, auto_commit_s=None
+        )
+        name = checked_name("group", group)
+        super().__init__(client._groups, name, options.topics, member_options(options))
         self._topic = topic
 
     @property

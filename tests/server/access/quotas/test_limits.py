@@ -49,9 +49,9 @@ async def test_no_way_leads_beyond_the_partitions(cluster, client):
 async def test_groups_and_queues_count_by_their_names(cluster, client):
     await client.create_topic("in")
     await client.set_quota("prefix:a.", groups=1, partitions=0)
-    async with client.group_consumer("in", "a.first"):
+    async with client.consumer("in", group="a.first"):
         refused = "prefix:a.", "groups"
-        assert await refusal(client.group_consumer("in", "a.second").__aenter__()) == refused
+        assert await refusal(client.consumer("in", group="a.second").__aenter__()) == refused
         assert await refusal(client.queue("in", "a.third").__aenter__()) == refused
 
 

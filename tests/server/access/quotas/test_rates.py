@@ -198,7 +198,7 @@ async def test_leases_groups_and_operators_do_not_wait_behind_a_flood(cluster, c
     table = client.table("a.settings")
     async with (
         await table.lease(0.5) as lease,
-        client.group_consumer("a.t", "a.g", auto_commit_s=5) as member,
+        client.consumer("a.t", group="a.g", auto_commit_s=5) as member,
     ):
         await anext(member)
         await client.set_quota("prefix:a.", write_bytes_s=1024, requests_s=1)

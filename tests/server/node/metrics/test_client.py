@@ -83,8 +83,8 @@ async def test_workers_count_jobs_and_lost_memberships(address):
             await until(lambda: scraped(metrics)("client_jobs_total") == 3)
             stop.set()
             await working
-        async with client.group_consumer("jobs", "g") as consumer:
-            consumer.member.leave("a test")
+        async with client.consumer("jobs", group="g") as consumer:
+            consumer._member.leave("a test")
     found = scraped(metrics)
     assert found.by("outcome", "client_jobs_total") == {"accept": 2, "reject": 1}
     assert found("client_job_duration_seconds_count", group="q") == 3

@@ -52,7 +52,7 @@ async def use_everything(client):
     async with client.producer("t") as producer:
         await producer.send_many([b"value"] * 10)
     async with (
-        client.group_consumer("t", "g", auto_commit_s=None) as consumer,
+        client.consumer("t", group="g", auto_commit_s=None) as consumer,
         client.queue("t", "q") as queue,
     ):
         await consumer.commit(await anext(consumer))

@@ -228,7 +228,7 @@ def test_a_group_continues_with_the_new_records_after_a_lost_end(path):
     def consume() -> list[bytes]:
         with (
             connect(path) as client,
-            client.group_consumer("orders", "g", follow=False, auto_commit_s=5) as member,
+            client.consumer("orders", group="g", follow=False, auto_commit_s=5) as member,
         ):
             return [record.value for record in member]
 
