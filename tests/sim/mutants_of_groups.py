@@ -14,6 +14,7 @@ from quorumlog.server.groups import assignor, dead_letters, reading
 from quorumlog.server.groups.delayed import Delayed
 from quorumlog.server.groups.queue_server import QueueServer
 from quorumlog.server.groups.queue_state import Lane, QueueState
+from quorumlog.server.groups.stores.store import Write
 from sim.executor import ExecutorSpeed
 from sim.groups.workload import with_members
 from sim.mutant import Mutant
@@ -63,11 +64,11 @@ def _loss_not_noticed(leave: Any) -> Any:
 
 
 def _not_released_first(needed_writes: Any) -> Any:
-    def mutant(*arguments: Any) -> Iterator[assignor.Write]:
+    def mutant(*arguments: Any) -> Iterator[Write]:
         """The leader takes a partition away instead of asking for it."""
         for write in needed_writes(*arguments):
             owns = write.key.replace(f"/{keys.GIVES}/", f"/{keys.OWNS}/")
-            yield write if owns == write.key else assignor.Write(owns, None)
+            yield write if owns == write.key else Write(owns, None)
 
     return mutant
 

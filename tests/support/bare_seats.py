@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from quorumlog._shared.tables.changes import Changes
 from quorumlog._shared.tables.state import TableState
+from quorumlog.server.groups.stores.store import GroupStore
 from quorumlog.server.kafka.groups.migration import ClassicMembers
 from quorumlog.server.kafka.groups.rebalance import Group
 from quorumlog.server.kafka.groups.seated import JOINS, Heartbeat, SeatedGroup
@@ -55,7 +56,8 @@ class BareCoordinator:
         def new_id(client_id):
             return f"classic-{next(numbers)}"
 
-        self.seats = Seats(self.replica, metadata, "", SimpleNamespace(wall_ms=lambda: 0))
+        store = GroupStore(SimpleNamespace(replica=self.replica), "g", "quorumlog-group.g")
+        self.seats = Seats(store, metadata, SimpleNamespace(wall_ms=lambda: 0))
         self.seats.lease = LEASE
         self.seated = SeatedGroup(self.seats, now_s)
         self.group = Group(new_id)

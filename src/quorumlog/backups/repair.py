@@ -48,8 +48,8 @@ from quorumlog.log.log import Log
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.server.groups.control import scopes_of
 from quorumlog.server.groups.rewinding import rewinding_writes
+from quorumlog.server.groups.stores.store import GroupRows, scopes_of
 from quorumlog.server.metadata.growth import count_machines
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.state import MetadataState
@@ -464,7 +464,9 @@ class Repair:
             is_commit = self._decisions.is_committed(key)
             while True:
                 changes = Changes(table.state, table.time_ms, table.stamp)
-                pending_offsets.end(changes, scope, key, is_commit=is_commit)
+                pending_offsets.end(
+                    changes, GroupRows(table.state, scope), key, is_commit=is_commit
+                )
                 if not changes:
                     break
                 yield changes.take_draft()
@@ -550,8 +552,9 @@ class Repair:
                     f"to {end}, the end of that partition",
                 )
                 for scope in scopes_of(state) if history.is_shared else [""]:
-                    for key, value in rewinding_writes(state, source, int(end), scope).items():
-                        writes[key.encode()] = value
+                    rows = GroupRows(state, scope)
+                    for key, value in rewinding_writes(rows, source, int(end)).items():
+                        writes[rows.stored_key(key)] = value
         return writes
 
     def _note(self, group: int, text: str) -> None:

@@ -57,8 +57,8 @@ A *source* is ``topic/number/partition``. The number is the Raft group of the to
 so nothing applies to a topic that was created again. Keys and values that do not have this form are
 ignored.
 
-In the shared table (:mod:`quorumlog.server.groups.stores`), each key of a group begins with its
-*scope*: a hash of its id, and a slash. In a table of its own, the scope of a group is empty.
+In the shared table (:mod:`quorumlog.server.groups.stores`), each key of a group begins with a hash
+of its id, and a slash.
 """
 
 import json

@@ -71,6 +71,11 @@ def group_of_table(name: str) -> str | None:
     return None
 
 
+def has_consumer_groups(table: str) -> bool:
+    """Whether the table of this name stores one consumer group, or many."""
+    return table == SHARED_GROUPS or table.startswith(GROUP_TABLE)
+
+
 def can_have_table(group: str) -> bool:
     """Whether a group's id can be part of the name of a table. Other ids are only for Kafka's
     clients, and their groups are always in the shared table."""

@@ -13,6 +13,7 @@ from quorumlog.server.groups.assignor import needed_writes
 from quorumlog.server.groups.balance import balanced
 from quorumlog.server.groups.control import rows_of
 from quorumlog.server.groups.ports import Layout
+from quorumlog.server.groups.stores.store import GroupRows
 from support.thorough import times
 
 SEATS = st.sampled_from("abcde")
@@ -93,8 +94,8 @@ class Group:
             self.write(f"{keys.MEMBER}{token}", None)
 
     def assign(self, limit):
-        writes = list(needed_writes(self.changes.state, self.layouts))[:limit]
-        for key, value, _ in writes:
+        writes = list(needed_writes(GroupRows(self.changes.state), self.layouts))[:limit]
+        for key, value, *_ in writes:
             owner = self.seats(OWNS).get(key)
             assert owner is None or owner.token not in self.members, "only an owner releases"
             self.write(key, value)

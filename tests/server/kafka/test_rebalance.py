@@ -11,6 +11,7 @@ from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.server.groups.assignor import needed_writes
 from quorumlog.server.groups.ports import Layout
+from quorumlog.server.groups.stores.store import GroupRows, Write
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import limits, stored
 from quorumlog.server.kafka.groups.rebalance import (
@@ -252,41 +253,43 @@ def test_any_bytes_are_a_subscription(data):
 def write(state, writes):
     changes = Changes(state, 0)
     changes.begin()
-    for key, value, lease in writes:
+    for key, value, lease, _ in writes:
         changes.write(key.encode(), value, lease=lease if value is not None else 0)
     return state
 
 
 def reloaded(state):
     driver = Driver()
-    stored.load(driver.group, state, 0)
+    stored.load(driver.group, GroupRows(state), 0)
     return driver
 
 
 def test_the_next_coordinator_continues_a_stable_group_and_repeats_a_rebalance():
     before, state = pair("s"), TableState()
-    after = reloaded(write(state, stored.writes(before.group, state, LEASE)))
+    after = reloaded(write(state, stored.writes(before.group, GroupRows(state), LEASE)))
     assert after.group.members == before.group.members
     assert after.commit("m2", 2) == after.heartbeat("m1", "s") == Code.NONE
     before.join("m1", "s")
     before.join("m2")
-    after = reloaded(write(state, stored.writes(before.group, state, LEASE)))
+    after = reloaded(write(state, stored.writes(before.group, GroupRows(state), LEASE)))
     assert (after.group.generation, after.group.state) == (3, State.JOINING)
 
 
 @pytest.mark.parametrize("value", [b"{}", b"[", b'{"members":[1]}'])
 def test_members_that_cannot_be_read_have_to_join_again(value):
     state = TableState()
-    write(state, stored.writes(pair().group, state, LEASE))
-    after = reloaded(write(state, [(keys.KAFKA_MEMBERS, value, LEASE)]))
+    write(state, stored.writes(pair().group, GroupRows(state), LEASE))
+    after = reloaded(write(state, [Write(keys.KAFKA_MEMBERS, value, LEASE)]))
     assert after.commit("m2", 2) == Code.UNKNOWN_MEMBER_ID
 
 
 def test_a_native_member_gets_partitions_only_when_kafkas_members_have_left():
     driver, state, layouts = pair("s"), TableState(), {"orders": Layout(1, 1)}
-    write(state, stored.writes(driver.group, state, LEASE))
-    write(state, [("member/9", keys.encode(keys.Member("9", ["orders"], "host", 0)), 9)])
-    assert list(needed_writes(state, layouts)) == []
+    write(state, stored.writes(driver.group, GroupRows(state), LEASE))
+    write(state, [Write("member/9", keys.encode(keys.Member("9", ["orders"], "host", 0)), 9)])
+    assert list(needed_writes(GroupRows(state), layouts)) == []
     driver.wait(10)
-    write(state, stored.writes(driver.group, state, LEASE))
-    assert [each.key for each in needed_writes(state, layouts)] == ["seat/9/owns/orders/1/0"]
+    write(state, stored.writes(driver.group, GroupRows(state), LEASE))
+    assert [each.key for each in needed_writes(GroupRows(state), layouts)] == [
+        "seat/9/owns/orders/1/0"
+    ]

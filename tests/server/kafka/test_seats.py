@@ -93,7 +93,7 @@ def test_a_coordinator_whose_metadata_is_behind_releases_nothing_that_a_classic_
 def test_a_failover_leaves_a_static_seat_with_one_member(batches, monkeypatch):
     first = BareCoordinator(BareMetadata(orders=1))
     first.heartbeat(Heartbeat(first.join("a", instance="pod").id, -2, "pod"))
-    monkeypatch.setattr("quorumlog.server.kafka.groups.seats._BATCH_BYTES", 200)
+    monkeypatch.setattr("quorumlog.server.groups.stores.store._BATCH_BYTES", 200)
     appended = []
 
     def append(changes):

@@ -26,7 +26,8 @@ from quorumlog.protocol.names import (
     SHARED_GROUPS,
 )
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
-from quorumlog.server.groups.control import rows_of, scopes_of, why_in_use
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.groups.stores.store import GroupRows, scopes_of
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.partition.table_log import PartitionTableLog
 from quorumlog.types import RaftGroupId
@@ -95,7 +96,7 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
             "held: stop its holder first"
         )
     if name.startswith((GROUP_TABLE, QUEUE_TABLE)):
-        if (use := why_in_use(state)) is not None:
+        if (use := GroupRows(state).why_in_use()) is not None:
             return f"belongs to a group that {use}"
         if any(rows_of(state, keys.DEAD, 1)):
             return "has dead letters that have not reached their topic: check that it exists"

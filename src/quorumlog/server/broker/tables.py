@@ -56,6 +56,8 @@ from quorumlog.protocol.names import (
     SHARED_GROUPS,
     can_have_table,
     check_clients_may_write,
+    group_of_table,
+    has_consumer_groups,
     is_internal_table,
 )
 from quorumlog.protocol.topic_config import COMPACT, DELETE
@@ -90,6 +92,7 @@ if TYPE_CHECKING:
     from quorumlog.server.groups.readers import GroupReaders, ListKeys
     from quorumlog.server.groups.stores.moving import Arrival, AskSharedTable
     from quorumlog.server.groups.stores.shared import SharedGroups
+    from quorumlog.server.groups.stores.store import GroupStore
     from quorumlog.server.partition.table_log import PartitionTableLog
 
 _log = get_logger(__name__)
@@ -350,6 +353,22 @@ class NodeTables:
             self._shared = SharedGroups(server, self._known_metadata)
         return self._shared
 
+    def group_store(self, name: str, server: "TableServer", group: str) -> "GroupStore":
+        """The store of ``group`` in the table ``name``, which ``server`` serves."""
+        from quorumlog.server.groups.stores.store import GroupStore
+
+        if name == SHARED_GROUPS:
+            return self.shared(server).group(group)
+        return GroupStore(server, group, name)
+
+    def group_stores(self, name: str, server: "TableServer") -> "Iterable[GroupStore]":
+        """The stores of all consumer groups and queues in the table ``name``. The table may change
+        between two of them."""
+        if name == SHARED_GROUPS:
+            return self.shared(server).groups()
+        group = group_of_table(name)
+        return [] if group is None else [self.group_store(name, server, group)]
+
     def _start_server(self, name: str, partition: LedPartition, tasks: TaskGroup) -> "TableServer":
         # Imported here, because many programs with a directory use no table, and fewer a group.
         from quorumlog._shared.tables.clock import Writers
@@ -362,19 +381,19 @@ class NodeTables:
         server = TableServer(name, partition.group, log, self, self._clock, writers, guard)
         server.check_parts = self._check_parts
         duties = [server.run()]
+        if has_consumer_groups(name):
+            from quorumlog.server.groups.position_check import PositionCheck
+
+            stores = partial(self.group_stores, name, server)
+            duties.append(PositionCheck(name, server.replica, stores, self).run())
         if name.startswith(GROUP_TABLE):
             from quorumlog.server.groups.assignor import Assignor
-            from quorumlog.server.groups.position_check import PositionCheck
 
-            duties.append(Assignor(name, server.replica, self).run())
-            duties.append(PositionCheck(name, server.replica, self).run())
-            if (arrival := self._arrival_of(name, partition.group, server)) is not None:
+            [store] = self.group_stores(name, server)
+            duties.append(Assignor(store, self).run())
+            if (arrival := self._arrival_of(store, partition.group)) is not None:
                 self._arrivals[server] = arrival
                 duties.append(arrival.run())
-        elif name == SHARED_GROUPS:
-            from quorumlog.server.groups.position_check import PositionCheck
-
-            duties.append(PositionCheck(name, server.replica, self).run())
         elif name == KAFKA_TRANSACTIONS and self._coordinate is not None:
             duties.append(self._coordinate(server.replica))
         elif name.startswith(QUEUE_TABLE):
@@ -383,15 +402,8 @@ class NodeTables:
 
             if self._read_ahead is None:
                 self._read_ahead = ReadAhead(self._host.budgets.queue_read_ahead_bytes)
-            queue = QueueServer(
-                name,
-                server.replica,
-                server.first_token,
-                self,
-                self._clock,
-                self._queue_caches,
-                self._read_ahead,
-            )
+            [store] = self.group_stores(name, server)
+            queue = QueueServer(store, self, self._clock, self._queue_caches, self._read_ahead)
             self._queues[server] = queue
             duties.append(queue.run())
         if len(duties) > 1:
@@ -411,19 +423,16 @@ class NodeTables:
             for part in transaction.parts[:]:
                 check(part.topic, LOST_OUTPUTS)
 
-    def _arrival_of(
-        self, name: str, raft_group: RaftGroupId, server: "TableServer"
-    ) -> "Arrival | None":
+    def _arrival_of(self, store: "GroupStore", raft_group: RaftGroupId) -> "Arrival | None":
         """The move of a consumer group into its table, or None if it has never been shared."""
-        group = name.removeprefix(GROUP_TABLE)
         metadata = self._known_metadata
         if self._ask_shared is None or not (
-            metadata.has_topic(SHARED_GROUPS) and can_have_table(group)
+            metadata.has_topic(SHARED_GROUPS) and can_have_table(store.group)
         ):
             return None
         from quorumlog.server.groups.stores.moving import Arrival
 
-        return Arrival(group, raft_group, server, metadata, self._ask_shared)
+        return Arrival(store, raft_group, metadata, self._ask_shared)
 
     def _reading_of(self, writer: int) -> ClockReading | None:
         """The last reading of the clock of the node that tables know as ``writer``, if there is

@@ -12,8 +12,7 @@ else the member's *token*, which is the id of its lease. When a static member en
 the partitions for ``rejoin_ms``, so that a restart moves nothing.
 
 Members of Kafka's protocol can have seats too. Their coordinator acts for them, and then also takes
-the steps of this module (``kafka/groups/seats.py``). In the shared table, the keys of a group begin
-with its ``scope``, which the writes here omit.
+the steps of this module (``kafka/groups/seats.py``).
 """
 
 import asyncio
@@ -24,15 +23,13 @@ from functools import cache, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog._shared.tables.clock import deadline_ms
-from quorumlog._shared.tables.replica import TableReplica
-from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, KafkaSeat, Member, Owner, Source
-from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_TTL_MS
+from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.server.groups.balance import balanced, in_ranges
-from quorumlog.server.groups.control import control, rows_of
+from quorumlog.server.groups.control import control
 from quorumlog.server.groups.ports import Layout, Topics
+from quorumlog.server.groups.stores.store import GroupRows, GroupStore, Write
 
 UNIFORM: Final = "uniform"
 RANGE: Final = "range"
@@ -42,14 +39,6 @@ _LONGEST_REST_S: Final = 1.0
 _REST_PER_KEY_S: Final = 0.0002
 """Each step looks at all keys, and then rests for about ten times as long. So in a large group one
 step covers the changes of many members, and the node has time to renew their leases."""
-
-
-class Write(NamedTuple):
-    """One change of a key. None as ``value`` deletes the key. ``ttl_ms`` of 0 never expires."""
-
-    key: str
-    value: bytes | None
-    ttl_ms: int = 0
 
 
 class _Seated(NamedTuple):
@@ -80,34 +69,33 @@ class Assignor:
     Each replica of the group's table has one, which acts only while that replica leads.
     """
 
-    def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
-        self._table = table
-        self._replica = replica
+    def __init__(self, store: GroupStore, topics: Topics) -> None:
+        self._store = store
         self._topics = topics
         self._subscribed: list[str] = []
         self._settled: object = None
         """What the assignment depended on when it last needed no change."""
 
     async def run(self) -> None:
-        await control(self._table, self._replica, self._step)
+        await control(self._store.table, self._store.replica, self._step)
 
     async def _step(self) -> None:
         """Append the next writes, if the keys or the topics have changed.
 
         A *layout* is the identity of a topic and its number of partitions.
         """
-        replica = self._replica
+        replica, rows = self._store.replica, self._store.rows
         state = replica.state
         # Commits only replace values, which leaves the version of the keys as it is. Joining,
         # leaving and releasing create or delete keys. The courier, which delivers transactions,
         # is compared only because each leadership has a new one.
         if self._settled != (replica.courier, state.keys.version, self._layouts()):
-            if seats_kafka(state) and not _natives(state, ""):
+            if seats_kafka(rows) and not _natives(rows):
                 return  # the coordinator assigns, and each transaction would cost a step here
-            self._subscribed = subscribed(state)
+            self._subscribed = subscribed(rows)
             layouts = self._layouts()
-            writes = list(islice(needed_writes(state, layouts), MAX_OPERATIONS))
-            append_writes(replica, writes)
+            writes = list(islice(needed_writes(rows, layouts), MAX_OPERATIONS))
+            self._store.append(writes)
             self._settled = None if writes else (replica.courier, state.keys.version, layouts)
             await asyncio.sleep(min(state.keys.count() * _REST_PER_KEY_S, _LONGEST_REST_S))
 
@@ -116,84 +104,68 @@ class Assignor:
         return {topic: layout for topic, layout in found.items() if layout is not None}
 
 
-def append_writes(replica: TableReplica, writes: Iterable[Write], scope: str = "") -> None:
-    changes = replica.new_changes()
-    changes.begin()
-    for key, value, ttl_ms in writes:
-        expires_at_ms = ttl_ms and deadline_ms(changes.now_ms, min(ttl_ms, MAX_TTL_MS))
-        changes.write((scope + key).encode(), value, expires_at_ms=expires_at_ms)
-    replica.append(changes)
-
-
-def seats_kafka(state: TableState, scope: str = "") -> bool:
+def seats_kafka(rows: GroupRows) -> bool:
     """Whether the group has members of Kafka's protocol with seats."""
-    return _kafka_members(state, scope) == keys.SEATED_MARK
+    return _kafka_members(rows) == keys.SEATED_MARK
 
 
-def _kafka_members(state: TableState, scope: str) -> bytes | None:
-    """``state.skipped.stop`` is the revision of the last restore, or 0. A lease up to it belongs to
-    the cluster that was backed up, and its members can neither read nor commit in this one."""
-    row = state.rows.get((scope + keys.KAFKA_MEMBERS).encode())
-    return row.value if row is not None and row.lease > state.skipped.stop else None
+def _kafka_members(rows: GroupRows) -> bytes | None:
+    row = rows.get(keys.KAFKA_MEMBERS)
+    return row.value if row is not None and rows.has_live_lease(row) else None
 
 
-def subscribed(state: TableState, scope: str = "") -> list[str]:
+def subscribed(rows: GroupRows) -> list[str]:
     """The topics whose layouts :func:`needed_writes` needs."""
-    seated = _seated(state, scope)
-    return sorted(
-        {topic for each in seated.values() for topic in _ready(state, scope, each.member)}
-    )
+    seated = _seated(rows)
+    return sorted({topic for each in seated.values() for topic in _ready(rows, each.member)})
 
 
-def _ready(state: TableState, scope: str, member: Member | KafkaSeat) -> list[str]:
+def _ready(rows: GroupRows, member: Member | KafkaSeat) -> list[str]:
     """Until a topic has positions, its native members are still joining and cannot read it."""
     if isinstance(member, KafkaSeat):
         return member.topics
-    prefix = scope + keys.POSITION
-    return [topic for topic in member.topics if any(rows_of(state, f"{prefix}{topic}/", 1))]
+    return [topic for topic in member.topics if rows.has_under(f"{keys.POSITION}{topic}/")]
 
 
-def _seated(state: TableState, scope: str = "") -> dict[str, _Seated]:
+def _seated(rows: GroupRows) -> dict[str, _Seated]:
     """The member of each seat that has joined first, with its token."""
-    kafka = _kafka_members(state, scope)
+    kafka = _kafka_members(rows)
     if kafka not in (None, keys.SEATED_MARK):
         return {}  # Kafka's clients assign the partitions, until the last of them has left
     seated: dict[str, _Seated] = {}
-    for _, row in rows_of(state, scope + keys.KAFKA_MEMBER) if kafka else ():
+    for _, row in rows.under(keys.KAFKA_MEMBER) if kafka else ():
         member = keys.decode(KafkaSeat, row.value)
         if member is not None and member.token and member.seat == f"k{member.token}":
             seated[member.seat] = _Seated(member.token, member)
-    for each in _natives(state, scope):
+    for each in _natives(rows):
         seated.setdefault(each.member.seat, each)
     return seated
 
 
-def _natives(state: TableState, scope: str) -> list[_Seated]:
+def _natives(rows: GroupRows) -> list[_Seated]:
     """In the order in which they have joined. Tokens have another one, because a member gets its
     lease before it joins."""
     members = []
-    for key, row in rows_of(state, scope + keys.MEMBER):
-        token = keys.number_of(key[len(scope + keys.MEMBER) :])
+    for key, row in rows.under(keys.MEMBER):
+        token = keys.number_of(key.removeprefix(keys.MEMBER))
         member = keys.decode(Member, row.value) if token else None
         has_seat = member is not None and 0 < len(member.seat) < 256 and "/" not in member.seat
-        if token and member is not None and has_seat and row.lease > state.skipped.stop:
+        if token and member is not None and has_seat and rows.has_live_lease(row):
             members.append((row.created_revision, token, member))
     return [_Seated(token, member) for _, token, member in sorted(members)]
 
 
-def needed_writes(
-    state: TableState, layouts: dict[str, Layout], scope: str = ""
-) -> Iterator[Write]:
-    """The next steps towards a balanced assignment. ``state`` must not change meanwhile."""
-    seated = _seated(state, scope)
+def needed_writes(rows: GroupRows, layouts: dict[str, Layout]) -> Iterator[Write]:
+    """The next steps towards a balanced assignment. ``rows`` must not change meanwhile."""
+    seated = _seated(rows)
     present = _Assignment()
-    yield from _review_seats(state, layouts, seated, present, scope)
+    yield from _review_seats(rows, layouts, seated, present)
     partitions: dict[str, list[Source]] = {}
     for topic, layout in layouts.items():
         sources = (Source(topic, layout.number, number) for number in range(layout.partitions))
         partitions[topic] = [source for source in sources if source not in present.reserved]
-    pending = _with_pending_offsets(state, scope)
-    for source, seat in _target(state, scope, partitions, seated, present).items():
+    pending = _with_pending_offsets(rows)
+    for source, seat in _target(rows, partitions, seated, present).items():
         token, member = seated[seat]
         if source in present.taken:
             if present.owners.get(source, seat) != seat:
@@ -211,8 +183,7 @@ def assignor_of(preferred: Iterable[str]) -> str:
 
 
 def _target(
-    state: TableState,
-    scope: str,
+    rows: GroupRows,
     partitions: dict[str, list[Source]],
     seated: dict[str, _Seated],
     present: _Assignment,
@@ -220,7 +191,7 @@ def _target(
     kafka = [member for _, member in seated.values() if isinstance(member, KafkaSeat)]
     # Without Kafka's members, the layouts are only those of topics with positions.
     subscriptions = {
-        seat: set(_ready(state, scope, member) if kafka else member.topics)
+        seat: set(_ready(rows, member) if kafka else member.topics)
         for seat, (_, member) in seated.items()
     }
     if assignor_of(member.assignor for member in kafka) == RANGE:
@@ -230,25 +201,20 @@ def _target(
     return balanced(partitions, subscriptions, present.owners)
 
 
-def _with_pending_offsets(state: TableState, scope: str) -> set[Source | None]:
+def _with_pending_offsets(rows: GroupRows) -> set[Source | None]:
     """A transaction of Kafka may still move their positions. Only its clients wait for that."""
-    prefix = scope + keys.KAFKA_PENDING
-    return {Source.parse(key[len(prefix) :].rsplit("/", 2)[0]) for key, _ in rows_of(state, prefix)}
+    prefix = keys.KAFKA_PENDING
+    return {Source.parse(key[len(prefix) :].rsplit("/", 2)[0]) for key, _ in rows.under(prefix)}
 
 
 def _review_seats(
-    state: TableState,
-    layouts: dict[str, Layout],
-    seated: dict[str, _Seated],
-    present: _Assignment,
-    scope: str,
+    rows: GroupRows, layouts: dict[str, Layout], seated: dict[str, _Seated], present: _Assignment
 ) -> Iterator[Write]:
     """Fill ``present`` from the keys of the seats, and yield the corrections of outdated keys."""
     recalled: set[Source] = set()
     owner_in = cache(partial(keys.decode, Owner))  # all keys of a member have one value
     topics_of = cache(lambda seat: set(seated[seat].member.topics))
-    for scoped_key, row in rows_of(state, scope + keys.SEAT):
-        key = scoped_key[len(scope) :]
+    for key, row in rows.under(keys.SEAT):
         parsed = keys.parse_seat_key(key)
         if parsed is None:
             continue
@@ -256,7 +222,7 @@ def _review_seats(
         token, member = seated.get(seat, (0, None))
         if what == GIVES:
             # These keys are sorted before those of OWNS. So none outlives its assignment.
-            owned = state.rows.get((scope + keys.seat_key(seat, OWNS, source)).encode())
+            owned = rows.get(keys.seat_key(seat, OWNS, source))
             owner = None if owned is None else owner_in(owned.value)
             if owner is None or not token or owner.token != token:
                 yield Write(key, None)  # the member that was asked has gone
@@ -272,7 +238,7 @@ def _review_seats(
         elif member is None:
             # A static member has gone. The key expires unless another member takes the seat.
             if owner.token:
-                yield Write(key, keys.encode(Owner(0, owner.rejoin_ms)), owner.rejoin_ms)
+                yield Write(key, keys.encode(Owner(0, owner.rejoin_ms)), ttl_ms=owner.rejoin_ms)
             present.reserved.add(source)
         elif source.topic not in topics_of(seat):
             if not isinstance(member, KafkaSeat):

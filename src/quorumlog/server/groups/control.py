@@ -1,11 +1,8 @@
 """Runs a duty of a consumer group's or a queue's leader whenever its table has changed.
 
-Each group stores its state as keys in a table of its own, and the node that leads this table acts
-for the group. A *duty* is something that it does without a request, such as assigning partitions.
-The loop for a duty runs at every replica, so a new leader continues by itself.
-
-The functions at the end read the keys of such a table. In the table that groups of Kafka's clients
-share, the keys of each group begin with its *scope*.
+The node that leads the table of a group acts for that group. A *duty* is something that it does
+without a request, such as assigning partitions. The loop for a duty runs at every replica, so a new
+leader continues by itself. The functions at the end read the keys of a whole table.
 """
 
 import asyncio
@@ -20,7 +17,6 @@ from quorumlog._shared.tables.replica import TableReplica
 from quorumlog._shared.tables.rows import Row
 from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavailable
-from quorumlog.protocol import group_keys as keys
 
 _log = get_logger(__name__)
 
@@ -98,40 +94,3 @@ def rows_in_pages(state: TableState, prefix: str) -> Iterator[tuple[str, Row]]:
 def value_of(state: TableState, key: str) -> bytes | None:
     row = state.rows.get(key.encode())
     return None if row is None else row.value
-
-
-def has_all_positions(state: TableState, source: keys.Source, scope: str = "") -> bool:
-    """Whether the partitions without a position in the topic of ``source`` were added later, and
-    begin at offset 0. ``client/groups/missing_positions.py`` has the rule."""
-    topic = f"{source.topic}/{source.number}/"
-    if value_of(state, f"{scope}{keys.POSITION}{topic}0") is None:
-        return False
-    if any(rows_of(state, scope + keys.KAFKA_COMMIT + topic, 1)):
-        return False
-    positions = rows_in_pages(state, scope + keys.POSITION + topic)
-    return any(row.revision > row.created_revision for _, row in positions)
-
-
-def scopes_of(state: TableState, after: str = "") -> Iterator[str]:
-    """The scopes of the groups in the shared table, sorted, beginning behind the scope ``after``.
-    ``state`` may change between two of them."""
-    while (key := state.keys.first_from(_end_of(after))) is not None:
-        head, slash, _ = key.decode().partition("/")
-        after = head + slash
-        if slash:
-            yield after
-
-
-def _end_of(head: str) -> bytes:
-    """The first key that is greater than all of the scope ``head``, or than the key ``head``."""
-    # No key of a program has the byte 0xFF.
-    return head.encode() + (b"\xff" if head.endswith("/") else b"\0")
-
-
-def why_in_use(state: TableState, scope: str = "") -> str | None:
-    """Why a group must not be deleted now, as the end of a sentence about it, or None."""
-    if any(rows_of(state, scope + keys.MEMBER, 1)):
-        return "has members: stop them first"
-    if any(rows_of(state, scope + keys.KAFKA_PENDING, 1)):
-        return "has offsets of an open transaction: try again when that has ended"
-    return None

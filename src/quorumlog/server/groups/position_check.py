@@ -1,19 +1,17 @@
 """Finds the positions of a consumer group or queue that name records which were lost.
 
-A *position* is the next offset that the group reads in a partition. The only replica of a partition
-can lose records that were not synced, or its files can be replaced by older ones. The offsets are
-then given out again, and the group would skip the new records.
+The only replica of a partition can lose records that were not synced, or its files can be replaced
+by older ones. The offsets are then given out again, and the group would skip the new records.
 
 A record cannot be read before it is appended. So the records that were appended after a position
 was written are unread, whatever their offsets. The two times may be from different clocks. So only
 a position beyond the end moves by itself. If the partition has passed it again, the node warns.
 
-The positions are keys in a table that each group or queue has. :meth:`PositionCheck.run` runs at
-every replica of that table, and acts only at its leader. The broker starts it for a consumer group,
-and ``QueueServer`` for a queue. A queue also calls :meth:`PositionCheck.check` when it has tried to
-fetch from beyond the end. In the shared table, it checks all groups, each under its *scope*.
+:meth:`PositionCheck.run` runs at every replica of a table with groups, and acts only at its leader.
+A queue also calls :meth:`PositionCheck.check` when it has tried to fetch from beyond the end.
 """
 
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from quorumlog._base.runtime.logger import get_logger
@@ -22,23 +20,23 @@ from quorumlog._shared.tables.replica import TableReplica
 from quorumlog.errors import NotFound, Unavailable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
-from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
-from quorumlog.server.groups.control import POLL_S, control, rows_of, scopes_of, value_of
+from quorumlog.protocol.names import QUEUE_TABLE
+from quorumlog.server.groups.control import POLL_S, control
 from quorumlog.server.groups.ports import Topics
 from quorumlog.server.groups.rewinding import rewinding_writes
+from quorumlog.server.groups.stores.store import GroupStore, Write
 
 _log = get_logger(__name__)
 
 _CLOCK_DIFFERENCE_MS: Final = 5000
 """The clocks of the table's leader and the partition's leader may differ by this much."""
-_KEYS_PER_BATCH: Final = 500
 
 
 class _Inherited(NamedTuple):
-    """A position from before this term. These sort in the order in which they were written."""
+    """A position from before this term."""
 
     revision: int
-    scope: str
+    store: GroupStore
     source: Source
 
 
@@ -49,7 +47,15 @@ class PositionCheck:
     beyond the end.
     """
 
-    def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
+    def __init__(
+        self,
+        table: str,
+        replica: TableReplica,
+        stores: Callable[[], Iterable[GroupStore]],
+        topics: Topics,
+    ) -> None:
+        """``stores`` returns the groups that the table has now."""
+        self._stores = stores
         self._table = table
         self._replica = replica
         self._topics = topics
@@ -80,7 +86,7 @@ class PositionCheck:
             if inherited.source in unavailable:
                 continue
             try:
-                await self.check(inherited.source, scope=inherited.scope)
+                await self.check(inherited.store, inherited.source)
             except Unavailable:
                 unavailable.add(inherited.source)
                 continue  # it must not hold up the others
@@ -90,18 +96,17 @@ class PositionCheck:
         return POLL_S if self._unchecked else None
 
     async def _inherited(self) -> list[_Inherited]:
-        replica = self._replica
-        is_shared = self._table == SHARED_GROUPS
+        """In the order in which they were written."""
         found: list[_Inherited] = []
-        for scope in scopes_of(replica.state) if is_shared else [""]:
-            for key, row in rows_of(replica.state, scope + keys.POSITION):
-                source = Source.parse(key.removeprefix(scope + keys.POSITION))
-                if source is not None and row.created_revision <= replica.inherited_revision:
-                    found.append(_Inherited(row.revision, scope, source))
+        for store in self._stores():
+            for key, row in store.rows.under(keys.POSITION):
+                source = Source.parse(key.removeprefix(keys.POSITION))
+                if source is not None and row.created_revision <= self._replica.inherited_revision:
+                    found.append(_Inherited(row.revision, store, source))
             await defer_if_long(Work.MAINTENANCE)
-        return sorted(found) if is_shared else found
+        return sorted(found, key=lambda inherited: inherited.revision)
 
-    async def check(self, source: Source, read_to: int = 0, scope: str = "") -> None:
+    async def check(self, store: GroupStore, source: Source, read_to: int = 0) -> None:
         """Move the position back if it is beyond the end. A queue also forgets the records that it
         has read ahead, if ``read_to`` is beyond the end.
 
@@ -112,13 +117,13 @@ class PositionCheck:
             Unavailable, NotFound, and the errors of the table's log.
         """
         replica = self._replica
-        key = f"{scope}{keys.POSITION}{source}".encode()
+        key = f"{keys.POSITION}{source}"
         await replica.lead()
-        row = replica.state.rows.get(key)
+        row = store.rows.get(key)
         position = (row and keys.number_of(row.value)) or 0
         if not position and not read_to:
             return
-        if scope and row is not None:
+        if row is not None and not read_to:
             revision, offset = self._read_before.get(source, (0, 0))
             if revision <= row.revision and position <= offset:
                 return
@@ -131,43 +136,37 @@ class PositionCheck:
             if is_committed:
                 batches, _ = await replica.log.read(row.offset, 1, Work.MAINTENANCE)
                 written_ms = batches[0].header.timestamp_ms
-            if not is_committed or replica.state.rows.get(key) != row:
+            if not is_committed or store.rows.get(key) != row:
                 raise Unavailable(f"the position in {source} is changing")
         # The first record that was certainly appended after that. The group cannot have read it.
         # If there is no such record, this is the end of the partition.
         newer = await self._topics.find_offset(source, written_ms + _CLOCK_DIFFERENCE_MS)
-        if scope and row is not None:
+        if row is not None and not read_to:
             self._read_before[source] = row.revision, newer
         if position <= newer and not read_to:
             return
         end = await self._topics.find_offset(source, None)  # None asks for the end
-        where = {"table": self._table, "partition": f"{source.topic}/{source.partition}"}
-        if scope:
-            shared_id = keys.decode(keys.SharedId, value_of(replica.state, scope + keys.SHARED_ID))
-            where["group"] = shared_id.group if shared_id else ""
+        partition = f"{source.topic}/{source.partition}"
+        where = {"table": self._table, "group": store.group, "partition": partition}
         furthest = max(position, read_to)
         if furthest > end and not await self._topics.has_offset(source, furthest):
             # Not only back to the end: all records that came after the position was written are
             # new.
             unread = min(position, await self._topics.find_offset(source, written_ms + 1))
             await replica.lead()
-            if replica.state.rows.get(key) != row:
+            if store.rows.get(key) != row:
                 raise Unavailable(f"the position in {source} is changing")
-            self._rewind(source, unread, scope)
+            _rewind(store, source, unread)
             _log.warning("group_rewound", **where, position=position, end=end, new_position=unread)
         elif min(position, end) > newer:
             _log.warning("group_position_suspect", **where, position=position, first_unread=newer)
 
-    def _rewind(self, source: Source, offset: int, scope: str) -> None:
-        """Append the changes that move the group back to ``offset`` in ``source``."""
-        replica = self._replica
-        writes = [*rewinding_writes(replica.state, source, offset, scope).items()]
-        if self._table.startswith(QUEUE_TABLE):
-            # The queue's leader has the old states in memory. This key makes it load them again.
-            writes.insert(0, (keys.RESET, b""))
-        for first in range(0, len(writes), _KEYS_PER_BATCH):
-            changes = replica.new_changes()
-            changes.begin()
-            for key, value in writes[first : first + _KEYS_PER_BATCH]:
-                changes.write(key.encode(), value)
-            replica.append(changes)
+
+def _rewind(store: GroupStore, source: Source, offset: int) -> None:
+    """Append the changes that move the group back to ``offset`` in ``source``."""
+    rewinding = rewinding_writes(store.rows, source, offset)
+    writes = [Write(key, value) for key, value in rewinding.items()]
+    if store.table.startswith(QUEUE_TABLE):
+        # The queue's leader has the old states in memory. This key makes it load them again.
+        writes.insert(0, Write(keys.RESET, b""))
+    store.append(writes)

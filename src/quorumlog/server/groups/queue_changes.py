@@ -38,9 +38,10 @@ from quorumlog.protocol.queue_notes import (
     picked_in,
 )
 from quorumlog.protocol.topic_id import TopicId, first_group_of
-from quorumlog.server.groups.control import has_all_positions, rows_in_pages, value_of
+from quorumlog.server.groups.control import rows_in_pages, value_of
 from quorumlog.server.groups.ports import Topics
 from quorumlog.server.groups.reading import Rereader
+from quorumlog.server.groups.stores.store import GroupRows
 
 _SKIPPED: Final = "skipped by an operator"
 _CHUNKS_PER_BATCH: Final = 100
@@ -148,7 +149,7 @@ class QueueChanges:
         replica = self._replica
         await replica.lead()
         is_stored = value_of(replica.state, f"{keys.POSITION}{source}") is not None
-        if not is_stored and not has_all_positions(replica.state, source):
+        if not is_stored and not GroupRows(replica.state).has_all_positions(source):
             return False
         start, _ = await self._topics.find_start(source)
         chunks = []

@@ -40,7 +40,6 @@ from quorumlog._base.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog._base.runtime.tasks import TaskGroup
 from quorumlog._shared.tables.changes import Changes
 from quorumlog._shared.tables.commands import keep_time
-from quorumlog._shared.tables.replica import TableReplica
 from quorumlog._shared.tables.rows import Row
 from quorumlog.errors import (
     ConfigError,
@@ -65,6 +64,7 @@ from quorumlog.server.groups.queue_changes import QueueChanges
 from quorumlog.server.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.server.groups.read_ahead import ReadAhead
 from quorumlog.server.groups.reading import LaneReader, Rereader, with_headers_for_map
+from quorumlog.server.groups.stores.store import GroupStore
 
 _log = get_logger(__name__)
 
@@ -139,24 +139,24 @@ class QueueServer:
 
     def __init__(
         self,
-        table: str,
-        replica: TableReplica,
-        first_token: int,
+        store: GroupStore,
         topics: Topics,
         clock: Clock,
         caches: Account,
         read_ahead: ReadAhead,
     ) -> None:
+        table, replica = store.table, store.replica
         self._caches = caches
         self._read_ahead = read_ahead
+        self._store = store
         self._table = table
         self._replica = replica
-        self._first_token = first_token
+        self._first_token = store.server.first_token
         """The id of a lease in requests, minus this, is its number in the table's state."""
         self._topics = topics
         self._clock = clock
         self._dead_letters = DeadLetters(table, replica, topics)
-        self._positions = PositionCheck(table, replica, topics)
+        self._positions = PositionCheck(table, replica, lambda: [store], topics)
         self.changes = QueueChanges(table, replica, topics)
         self._open: dict[str, _Open] = {}
         self._tasks: TaskGroup | None = None
@@ -499,7 +499,7 @@ class QueueServer:
                 self._topics,
                 end,
                 on_read,
-                self._positions.check,
+                partial(self._positions.check, self._store),
                 times=lambda: (replica.now_ms(), self._clock.wall_ms()),
                 is_alone=replica.log.is_alone,
                 memory=self._read_ahead,

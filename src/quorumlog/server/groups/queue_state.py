@@ -79,11 +79,12 @@ from quorumlog.protocol.pending_jobs import (
 )
 from quorumlog.protocol.queue_notes import Failure, ahead_key, death_key, is_picked, picked_in
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
-from quorumlog.server.groups.control import has_all_positions, rows_in_pages, value_of
+from quorumlog.server.groups.control import rows_in_pages, value_of
 from quorumlog.server.groups.delayed import Delayed, Times, clock_of
 from quorumlog.server.groups.key_order import KeyOrder
 from quorumlog.server.groups.lost_jobs import add_lost
 from quorumlog.server.groups.read_ahead import RECORD_BYTES
+from quorumlog.server.groups.stores.store import GroupRows
 
 MAX_UNFINISHED: Final = 2_000_000
 """Of one partition. Later records wait until there is room."""
@@ -242,7 +243,7 @@ class QueueState:
         position = keys.number_of(value_of(state, f"{keys.POSITION}{source}"))
         order = KeyOrder() if self._ordered else None
         lane = self.lanes[source] = Lane(source, position or 0, order)
-        lane.has_position = position is not None or has_all_positions(state, source)
+        lane.has_position = position is not None or GroupRows(state).has_all_positions(source)
         lane.picked = picked_in(value_of(state, f"{keys.PICKED}{source}"))
         lane.failure = _failure_in(state, source)
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None

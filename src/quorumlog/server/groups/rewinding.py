@@ -5,44 +5,40 @@ about them: its position, and in a queue also the states of unfinished records, 
 wait to become dead letters, and the end of a redrive. ``protocol/group_keys.py`` has the keys.
 """
 
-from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.pending_jobs import CHUNK, PLACE, encode_states, states_in
 from quorumlog.protocol.queue_notes import encode_picked, picked_in
-from quorumlog.server.groups.control import rows_of, value_of
+from quorumlog.server.groups.stores.store import GroupRows
 
 
-def rewinding_writes(
-    state: TableState, source: Source, end: int, scope: str = ""
-) -> dict[str, bytes | None]:
+def rewinding_writes(rows: GroupRows, source: Source, end: int) -> dict[str, bytes | None]:
     """The keys to write so that the group knows no offset of ``source`` from ``end`` on.
 
     The positions come last. So if only the first keys are written, the need is still visible.
-    ``scope`` is that of a group in the shared table, which has no queues.
     """
     # None as a value deletes the key.
     writes: dict[str, bytes | None] = {}
     # Each of these keys has the states of one chunk of consecutive offsets.
-    for key, row in rows_of(state, f"{keys.PENDING}{source}/"):
+    for key, row in rows.under(f"{keys.PENDING}{source}/"):
         _, chunk = keys.parse_numbered(key, keys.PENDING) or (source, 0)
         if (chunk + 1) * CHUNK > end:
             states = states_in(row.value or b"")
             kept = [record for record in states if chunk * CHUNK + record[PLACE] < end]
             if len(kept) < len(states):
                 writes[key] = encode_states(kept) or None
-    for key, _ in rows_of(state, f"{keys.DEAD}{source}/"):
+    for key, _ in rows.under(f"{keys.DEAD}{source}/"):
         parsed = keys.parse_numbered(key, keys.DEAD)
         if parsed is None:
             continue
         _, offset = parsed
         if offset >= end:
             writes[key] = None
-    picked = picked_in(value_of(state, f"{keys.PICKED}{source}"))
+    picked = picked_in(rows.value(f"{keys.PICKED}{source}"))
     if picked and picked[-1].stop > end:
         before = [range(each.start, min(each.stop, end)) for each in picked if each.start < end]
         writes[f"{keys.PICKED}{source}"] = encode_picked(before)
-    for key in (f"{keys.REDRIVE}{source}", f"{scope}{keys.POSITION}{source}"):
-        if (keys.number_of(value_of(state, key)) or 0) > end:
+    for key in (f"{keys.REDRIVE}{source}", f"{keys.POSITION}{source}"):
+        if (keys.number_of(rows.value(key)) or 0) > end:
             writes[key] = b"%d" % end
     return writes

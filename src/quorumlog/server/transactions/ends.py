@@ -223,7 +223,7 @@ class Ends:
     async def _end_in_group(self, place: _Place, group: str, ends: Sequence[pb.End]) -> bool:
         server = await self._tables.served(place.topic, place.topic_id)
         replica = server.replica
-        shared = self._tables.shared(server).group(group) if place.topic == SHARED_GROUPS else None
+        store = self._tables.group_store(place.topic, server, group)
         # A later leader may have the offsets, or be waiting for their confirmation.
         await replica.log.confirm()
         await replica.lead()
@@ -233,13 +233,11 @@ class Ends:
         is_batch_full = True
         while is_batch_full:
             await replica.lead()
-            if shared is not None:
-                shared.check_is_here()
+            store.check_is_here()
             changes = replica.new_changes()
             for end in ends:
                 transaction = TransactionKey(end.producer_id, end.after_revision)
-                scope = "" if shared is None else shared.scope
-                pending_offsets.end(changes, scope, transaction, is_commit=end.is_commit)
+                pending_offsets.end(changes, store.rows, transaction, is_commit=end.is_commit)
             had_offsets = had_offsets or bool(changes)
             is_batch_full = changes.size_bytes >= pending_offsets.BATCH_BYTES
             replica.append(changes, uses_reserve=True)  # the group's consumers wait for it

@@ -5,8 +5,7 @@ Each partition of each transaction has a key: ``KAFKA_PENDING``, the source, the
 or how often. A commit turns each key into a position and its note, and an abort deletes it.
 
 As in Kafka, the commit that was *sent* last wins, and not the one whose transaction ends last. The
-revisions of the keys tell that order. These functions do no I/O. ``scope`` is that of a group in
-the shared table, and otherwise empty.
+revisions of the keys tell that order. These functions do no I/O.
 """
 
 from collections import Counter
@@ -15,7 +14,7 @@ from typing import Final, NamedTuple
 
 from quorumlog._shared.tables.changes import Changes
 from quorumlog._shared.tables.rows import Row
-from quorumlog._shared.tables.state import TableState, size_of
+from quorumlog._shared.tables.state import size_of
 from quorumlog.errors import TableFull
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import (
@@ -28,7 +27,7 @@ from quorumlog.protocol.commit_notes import (
 )
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
-from quorumlog.server.groups.control import rows_of
+from quorumlog.server.groups.stores.store import GroupRows, Write
 from quorumlog.server.transactions import limits
 
 BATCH_BYTES: Final = 128 * 1024
@@ -60,7 +59,7 @@ class PendingCommit(NamedTuple):
 
 
 def parse_key(key: str) -> tuple[Source, TransactionKey] | None:
-    """``key`` has no scope. None: it is not the key of a pending offset."""
+    """None: it is not the key of a pending offset."""
     head, _, tail = key.rpartition("/")
     numbered = keys.parse_numbered(head, keys.KAFKA_PENDING)
     after_revision = keys.number_of(tail)
@@ -71,100 +70,99 @@ def parse_key(key: str) -> tuple[Source, TransactionKey] | None:
     return (source, transaction) if key == _key_of(source, transaction) else None
 
 
-def transactions_in(state: TableState, scope: str) -> Iterator[TransactionKey]:
+def transactions_in(rows: GroupRows) -> Iterator[TransactionKey]:
     """The transaction of each pending offset of a group."""
-    for key, _ in rows_of(state, scope + keys.KAFKA_PENDING):
-        parsed = parse_key(key.removeprefix(scope))
+    for key, _ in rows.under(keys.KAFKA_PENDING):
+        parsed = parse_key(key)
         if parsed is not None:
             _, transaction = parsed
             yield transaction
 
 
-def rows_for(
+def writes_for(
     table: str,
-    state: TableState,
-    scope: str,
+    rows: GroupRows,
     transaction: TransactionKey,
     commits: Mapping[Source, PendingCommit],
-) -> dict[str, bytes]:
-    """Return the keys and values that store ``commits``. Raises TableFull."""
-    if state.size_bytes > MAX_TABLE_BYTES:
+) -> list[Write]:
+    """Return the writes that store ``commits``. Raises TableFull."""
+    if rows.state.size_bytes > MAX_TABLE_BYTES:
         raise TableFull(table, MAX_TABLE_BYTES)
-    rows = {
-        scope + _key_of(source, transaction): keys.encode(commit)
+    added = {
+        _key_of(source, transaction): keys.encode(commit)
         for source, commit in sorted(commits.items())
     }
-    present = {key: row.value for key, row in rows_of(state, scope + keys.KAFKA_PENDING)}
+    present = {key: row.value for key, row in rows.under(keys.KAFKA_PENDING)}
     bytes_by_partition = Counter[str]()
-    for key, value in (present | rows).items():
+    for key, value in (present | added).items():
         partition, _producer_id, _after_revision = key.rsplit("/", 2)
         bytes_by_partition[partition] += size_of(key.encode(), value)
     if bytes_by_partition.total() > limits.MAX_PENDING_BYTES:
         raise TableFull(table, limits.MAX_PENDING_BYTES)
     if max(bytes_by_partition.values(), default=0) > limits.MAX_PENDING_BYTES_PER_PARTITION:
         raise TableFull(table, limits.MAX_PENDING_BYTES_PER_PARTITION)
-    return rows
+    return [Write(key, value) for key, value in added.items()]
 
 
-def end(changes: Changes, scope: str, transaction: TransactionKey, *, is_commit: bool) -> None:
+def end(changes: Changes, rows: GroupRows, transaction: TransactionKey, *, is_commit: bool) -> None:
     """Apply or drop the offsets of a transaction, or as many of them as fit into the batch."""
     suffix = transaction.suffix
-    pending = rows_of(changes.state, scope + keys.KAFKA_PENDING)
+    pending = rows.under(keys.KAFKA_PENDING)
     for key, row in [(key, row) for key, row in pending if key.endswith(suffix)]:
         if changes.size_bytes >= BATCH_BYTES:
             return
         changes.begin()
-        changes.write(key.encode(), None)
-        parsed = parse_key(key.removeprefix(scope))
+        changes.write(rows.stored_key(key), None)
+        parsed = parse_key(key)
         commit = keys.decode(PendingCommit, row.value)
         if is_commit and parsed is not None and commit is not None:
             source, _ = parsed
-            if not is_superseded(changes.state, scope, source, row):
-                _move(changes, scope, source, commit)
-                _keep_later_ones_ahead(changes, scope, source, row)
+            if not is_superseded(rows, source, row):
+                _move(changes, rows, source, commit)
+                _keep_later_ones_ahead(changes, rows, source, row)
 
 
-def is_superseded(state: TableState, scope: str, source: Source, pending: Row) -> bool:
+def is_superseded(rows: GroupRows, source: Source, pending: Row) -> bool:
     """Whether a commit or a reset has set the position since ``pending`` was written.
 
     A placeholder is neither, nor is the first position that a native member stores when it joins.
     """
-    position = state.rows.get(f"{scope}{keys.POSITION}{source}".encode())
+    position = rows.get(f"{keys.POSITION}{source}")
     if position is None or position.revision < pending.revision:
         return False
-    stored_note = state.rows.get((scope + note_key(source)).encode())
+    stored_note = rows.get(note_key(source))
     if stored_note is None or stored_note.revision != position.revision:
         return position.created_revision < position.revision
     note = decode_note(stored_note.value or b"")
     return note is None or note.offset >= 0
 
 
-def _move(changes: Changes, scope: str, source: Source, commit: PendingCommit) -> None:
+def _move(changes: Changes, rows: GroupRows, source: Source, commit: PendingCommit) -> None:
     note = commit.note.encode()
-    _write_position(changes, scope, source, commit.position, note)
+    _write_position(changes, rows, source, commit.position, note)
     first = source._replace(partition=0)
-    if f"{scope}{keys.POSITION}{first}".encode() not in changes.state.rows:
+    if rows.get(f"{keys.POSITION}{first}") is None:
         known = decode_note(note) or CommitNote()
         placeholder = known._replace(offset=NO_OFFSET, leader_epoch=NO_EPOCH, metadata="")
-        _write_position(changes, scope, first, commit.first_position, encode_note(placeholder))
+        _write_position(changes, rows, first, commit.first_position, encode_note(placeholder))
 
 
 def _write_position(
-    changes: Changes, scope: str, source: Source, position: int, note: bytes
+    changes: Changes, rows: GroupRows, source: Source, position: int, note: bytes
 ) -> None:
-    changes.write(f"{scope}{keys.POSITION}{source}".encode(), b"%d" % position)
-    changes.write((scope + note_key(source)).encode(), note)
+    changes.write(rows.stored_key(f"{keys.POSITION}{source}"), b"%d" % position)
+    changes.write(rows.stored_key(note_key(source)), note)
 
 
-def _keep_later_ones_ahead(changes: Changes, scope: str, source: Source, applied: Row) -> None:
+def _keep_later_ones_ahead(changes: Changes, rows: GroupRows, source: Source, applied: Row) -> None:
     """Write the offsets that were sent after ``applied`` again, in their order. Otherwise its
     position, which has a new revision, would supersede them."""
-    others = rows_of(changes.state, f"{scope}{keys.KAFKA_PENDING}{source}/")
+    others = rows.under(f"{keys.KAFKA_PENDING}{source}/")
     later = {row.revision: (key, row) for key, row in others if row.revision > applied.revision}
     for revision in sorted(later):
         key, row = later[revision]
         changes.begin()
-        changes.write(key.encode(), row.value)
+        changes.write(rows.stored_key(key), row.value)
 
 
 def _key_of(source: Source, transaction: TransactionKey) -> str:

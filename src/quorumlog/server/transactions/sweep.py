@@ -22,7 +22,7 @@ from quorumlog.protocol.transaction_keys import Ending
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.broker.roles.writes import WriteBroker
 from quorumlog.server.broker.tables import NodeTables
-from quorumlog.server.groups.control import scopes_of
+from quorumlog.server.groups.stores.store import GroupRows, scopes_of
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.transactions.coordinator import Held
 from quorumlog.server.transactions.node import NodeTransactions
@@ -73,15 +73,16 @@ class Sweeper:
             if name == SHARED_GROUPS:
                 found |= await self._held_in_shared(server)
             elif name.startswith(GROUP_TABLE):
-                for transaction in transactions_in(server.replica.state, ""):
+                for transaction in transactions_in(GroupRows(server.replica.state)):
                     found[Held(name.removeprefix(GROUP_TABLE), *transaction)] = 0
         return found
 
     async def _held_in_shared(self, server: TableServer) -> dict[Held, int]:
+        """Few groups have pending offsets, so this decodes only their ids."""
         shared, state = self._tables.shared(server), server.replica.state
         found = {}
         for scope in scopes_of(state):
-            for transaction in transactions_in(state, scope):
+            for transaction in transactions_in(GroupRows(state, scope)):
                 group = shared.name_at(scope)
                 if group is not None:
                     found[Held(group, *transaction)] = 0

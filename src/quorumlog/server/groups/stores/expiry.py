@@ -12,25 +12,22 @@ restarts, and never runs ahead. So a wrong wall clock deletes nothing early.
 import asyncio
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.scheduler import Work, defer
 from quorumlog._shared.tables import commands
 from quorumlog._shared.tables.clock import deadline_ms
 from quorumlog._shared.tables.replica import TableReplica
-from quorumlog._shared.tables.state import TableState
+from quorumlog._shared.tables.server import TableServer
 from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
+from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.server.groups.control import rows_of, scopes_of, why_in_use
-from quorumlog.server.groups.stores.shared import SharedGroups, write_keys
+from quorumlog.server.groups.stores.shared import SharedGroups
+from quorumlog.server.groups.stores.store import GroupRows, Write, append_writes
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog._shared.tables.server import TableServer
 
 _log = get_logger(__name__)
 
@@ -47,11 +44,11 @@ class Tables(Protocol):
 
     def names(self) -> dict[RaftGroupId, str]: ...
 
-    def table(self, name: str, topic_id: TopicId) -> "TableServer": ...
+    def table(self, name: str, topic_id: TopicId) -> TableServer: ...
 
-    async def served(self, name: str, topic_id: TopicId) -> "TableServer": ...
+    async def served(self, name: str, topic_id: TopicId) -> TableServer: ...
 
-    def shared(self, server: "TableServer") -> SharedGroups: ...
+    def shared(self, server: TableServer) -> SharedGroups: ...
 
     async def seal(self, name: str, topic_id: TopicId) -> None: ...
 
@@ -97,13 +94,14 @@ class GroupExpiry:
         replica = (await self._tables.served(name, ANY_TOPIC)).replica
         await replica.lead()
         state = replica.state
-        if self._metadata.topic(name).config.protected or why_in_use(state):
+        rows = GroupRows(state)
+        if self._metadata.topic(name).config.protected or rows.why_in_use():
             return
-        since_ms = _unused_since_ms(state, "")
+        since_ms = _unused_since_ms(rows)
         # A member takes its lease before it writes a key. Outputs must reach their topics first.
         is_needed = state.leases or state.parts
         if since_ms is None:
-            _mark(replica, [""])
+            _mark(replica, [rows])
         elif self._is_over(replica, since_ms) and not is_needed:
             # Without parts, this appends the seal before it waits.
             await self._tables.seal(name, ANY_TOPIC)
@@ -117,27 +115,26 @@ class GroupExpiry:
         while True:
             await replica.lead()
             shared.check_metadata()
-            state = replica.state
-            scopes = list(islice(scopes_of(state, after), _GROUPS_PER_STEP))
-            if not scopes:
+            stores = list(islice(shared.groups(after), _GROUPS_PER_STEP))
+            if not stores:
                 break
             unmarked = []
             deleted = []
-            for scope in scopes:
-                group = shared.name_at(scope)
-                if group is None or why_in_use(state, scope):
+            for store in stores:
+                rows = store.rows
+                if rows.why_in_use():
                     continue
-                since_ms = _unused_since_ms(state, scope)
+                since_ms = _unused_since_ms(rows)
                 if since_ms is None:
-                    unmarked.append(scope)
+                    unmarked.append(rows)
                 elif self._is_over(replica, since_ms):
-                    shared.remove(scope)
-                    deleted.append(group)
+                    shared.remove(store)
+                    deleted.append(store)
             _mark(replica, unmarked)
             await replica.committed()
-            for group in deleted:
-                self._report(SHARED_GROUP + group, group)
-            after = scopes[-1]
+            for store in deleted:
+                self._report(store.table, store.group)
+            after = stores[-1].scope
             await defer(Work.MAINTENANCE)
         if after:
             _store_time(replica)
@@ -150,17 +147,18 @@ class GroupExpiry:
         self._audit(table)
 
 
-def _unused_since_ms(state: TableState, scope: str) -> int | None:
+def _unused_since_ms(rows: GroupRows) -> int | None:
     """The time of the group's mark, or None if it has none that holds."""
-    mark = state.rows.get((scope + keys.UNUSED).encode())
-    if mark is None or any(row.revision > mark.revision for _, row in rows_of(state, scope)):
+    mark = rows.get(keys.UNUSED)
+    if mark is None or any(row.revision > mark.revision for _, row in rows.under("")):
         return None
     return keys.number_of(mark.value)
 
 
-def _mark(replica: TableReplica, scopes: list[str]) -> None:
+def _mark(replica: TableReplica, groups: list[GroupRows]) -> None:
+    """One batch marks all of them."""
     now = b"%d" % replica.now_ms()
-    write_keys(replica, ((scope + keys.UNUSED, now) for scope in scopes))
+    append_writes(replica, [Write(rows.scope + keys.UNUSED, now) for rows in groups])
 
 
 def _store_time(replica: TableReplica) -> None:

@@ -21,13 +21,11 @@ from operator import attrgetter
 from typing import Final
 
 from quorumlog._base.runtime.logger import get_logger
-from quorumlog._shared.tables.server import TableServer
 from quorumlog.errors import InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import SHARED_GROUP, SHARED_GROUPS
-from quorumlog.server.groups.control import value_of
-from quorumlog.server.groups.stores.shared import write_keys
+from quorumlog.server.groups.stores.store import GroupStore, Write
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import RaftGroupId
 
@@ -59,16 +57,15 @@ class Arrival:
 
     def __init__(
         self,
-        group: str,
+        store: GroupStore,
         raft_group: RaftGroupId,
-        server: TableServer,
         metadata: MetadataState,
         ask: AskSharedTable,
     ) -> None:
-        self._group = group
+        self._store = store
+        self._group = store.group
         self._raft_group = raft_group
-        self._server = server
-        self._replica = server.replica
+        self._replica = store.replica
         self._metadata = metadata
         self._ask = ask
         self._moving = asyncio.Lock()
@@ -116,13 +113,13 @@ class Arrival:
             if self.is_complete:
                 return
             term = replica.term
-            if value_of(replica.state, keys.MOVED_IN) is None:
+            if self._store.rows.get(keys.MOVED_IN) is None:
                 await self._copy(await self._shared_entries(), term)
             await replica.committed()
             await self._lead_in(term)
             await self._ask(self._request(copied_end=replica.state.end))
             await self._lead_in(term)
-            write_keys(replica, [(keys.MOVED_IN, _DONE)])
+            self._store.append([Write(keys.MOVED_IN, _DONE)])
 
     async def _lead_in(self, term: int) -> None:
         """As ``TableReplica.lead``, but only in ``term``. Another leader may have completed the
@@ -172,7 +169,7 @@ class Arrival:
 
     async def _grant(self) -> int:
         """Return the number of a new lease, for the keys of Kafka's members."""
-        [outcome] = await self._server.write([pb.Command(grant=pb.Grant(ttl_ms=_LEASE_MS))])
+        [outcome] = await self._store.write([pb.Command(grant=pb.Grant(ttl_ms=_LEASE_MS))])
         if isinstance(outcome, QuorumlogError):
             raise outcome
-        return outcome.lease - self._server.first_token
+        return outcome.lease - self._store.server.first_token

@@ -1,13 +1,13 @@
 """Stores many Kafka consumer groups in one table, so that a group needs no Raft group of its own.
 
-A group has the same keys here as it would in its own table, behind a prefix, its *scope*::
+A group has the same keys here as it would in its own table, behind its scope::
 
     SCOPE/id               the group id and its owner. The group exists while it has this key
     SCOPE/position/...     its committed offsets, and so on (``protocol/group_keys.py``)
     metadata-index         of the whole table, see below
 
-:class:`SharedGroups` creates, lists, deletes and moves groups. :class:`SharedGroup` reads and
-writes the keys of one, and looks like a table to its callers.
+:class:`SharedGroups` creates, lists, deletes and moves groups. :class:`SharedGroup` is the
+store of one, and looks like a table to clients.
 
 A group can get its own table later, and then moves there (:mod:`.moving`). It must never be served
 in both places, so **this table refuses a group as soon as the group's own table exists.** The
@@ -18,8 +18,7 @@ leader serves no group until it has applied the metadata up to there.
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from quorumlog._base.runtime.logger import get_logger
@@ -40,7 +39,14 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import SharedId
 from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS, can_have_table
-from quorumlog.server.groups.control import rows_of, scopes_of, value_of, why_in_use
+from quorumlog.server.groups.control import rows_of, value_of
+from quorumlog.server.groups.stores.store import (
+    GroupRows,
+    GroupStore,
+    Write,
+    append_writes,
+    scopes_of,
+)
 from quorumlog.server.metadata.quotas import Quotas
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import RaftGroupId
@@ -57,7 +63,6 @@ ROOM_FOR_NEW_GROUPS: Final = 0.75
 _USUAL_VALUE_BYTES: Final = 256
 """Replacing a value by one of up to this size does not count as growth."""
 _SCOPE_DIGITS: Final = 40
-_KEYS_PER_BATCH: Final = 1000
 _GROUPS_PER_PAGE: Final = 1000
 _PAGE_BYTES: Final = 1024 * 1024
 _SHOWN_CHARACTERS: Final = 300
@@ -111,8 +116,14 @@ class SharedGroups:
         self._counts: _QuotaCounts | None = None
 
     def group(self, group: str) -> "SharedGroup":
-        """Return the view of one group's keys, whether or not the group exists."""
-        return SharedGroup(self, group)
+        """Return the store of one group, whether or not the group exists."""
+        return SharedGroup(self, group, scope_of(group))
+
+    def groups(self, after: str = "") -> Iterator["SharedGroup"]:
+        """The groups that live here, beginning behind the scope ``after``."""
+        for scope in scopes_of(self.replica.state, after):
+            if (group := self.name_at(scope)) is not None:
+                yield SharedGroup(self, group, scope)
 
     def has_own_table(self, group: str) -> bool:
         return can_have_table(group) and self._metadata.has_topic(GROUP_TABLE + group)
@@ -141,7 +152,7 @@ class SharedGroups:
         """Make later leaders wait until their metadata is as new as this node's."""
         index = self._metadata.applied_index
         if index > self._fence_index():
-            write_keys(self.replica, [(keys.METADATA_INDEX, b"%d" % index)])
+            append_writes(self.replica, [Write(keys.METADATA_INDEX, b"%d" % index)])
 
     async def list(self, request: pb.ListSharedGroupsRequest) -> pb.ListSharedGroupsResponse:
         """Return a page of group ids. Its cursor is empty after the last page."""
@@ -167,14 +178,14 @@ class SharedGroups:
             raise InvalidArgument(
                 f"a group id must have at most {MAX_ID_BYTES} bytes, not {size_bytes}"
             )
-        view = self.group(group)
+        store = self.group(group)
         await self.replica.lead()
-        view.check_is_here()
-        if not view.created_revision:
+        store.check_is_here()
+        if not store.incarnation:
             new = SharedId(group, owner)
             self._check_limits(new)
             self._raise_fence()
-            write_keys(self.replica, [(view.scope + keys.SHARED_ID, keys.encode(new))])
+            store.append([Write(keys.SHARED_ID, keys.encode(new))])
             if self._counts is not None:
                 self._counts.add(new, 1)
         await self.replica.committed()
@@ -198,31 +209,31 @@ class SharedGroups:
 
     async def delete(self, group: str) -> None:
         """Delete a group with its committed offsets. Also raises NotFound and UnsafeChange."""
-        view = self.group(group)
+        store = self.group(group)
         await self.replica.log.confirm()
         await self.replica.lead()
-        view.check_exists()
-        use = why_in_use(self.replica.state, view.scope)
+        store.check_exists()
+        use = store.rows.why_in_use()
         if use is not None:
-            raise UnsafeChange(f"group {view.shown!r} {use}")
-        self.remove(view.scope)
+            raise UnsafeChange(f"group {store.shown!r} {use}")
+        self.remove(store)
         await self.replica.committed()
 
-    def remove(self, scope: str, moved_to: bytes | None = None) -> None:
+    def remove(self, store: GroupStore, moved_to: bytes | None = None) -> None:
         """Append the deletion of all keys of a group, without waiting for the commit.
 
         Args:
             moved_to: after a move, ``RAFT_GROUP/END_OFFSET`` of the copy in the group's own table.
                 It is stored, so that a restore keeps the deletion only if it also has the copy.
         """
-        group = id_at(self.replica.state, scope)
-        writes: list[tuple[str, bytes | None]] = []
+        group = id_at(self.replica.state, store.scope)
+        writes: list[Write] = []
         if moved_to is not None:
             # In the same batch as the first deletions. In an overloaded table, a batch of its own
             # could take the room that they need, again in each attempt.
-            writes.append((keys.MOVED_OUT, moved_to))
-        writes += [(key, None) for key in _keys_in_deletion_order(self.replica.state, scope)]
-        write_keys(self.replica, writes)
+            writes.append(Write(keys.MOVED_OUT, moved_to))
+        writes += [Write(store.scope + key, None) for key in _keys_in_deletion_order(store.rows)]
+        append_writes(self.replica, writes)
         if self._counts is not None and group is not None:
             self._counts.add(group, -1)
 
@@ -233,19 +244,19 @@ class SharedGroups:
         ``copied_end``, and they are deleted here. They do not change in between, because this table
         refuses the group.
         """
-        view = self.group(group)
+        store = self.group(group)
         await self.replica.lead()
         self.check_metadata()
         if request.target >= self._metadata.next_group:
-            raise Unavailable(f"this node does not know the table of group {view.shown!r} yet")
+            raise Unavailable(f"this node does not know the table of group {store.shown!r} yet")
         # A late request must not delete a later group with this id.
         if self._metadata.group(RaftGroupId(request.target)) is None:
-            raise NotFound(f"the table of group {view.shown!r} was deleted")
+            raise NotFound(f"the table of group {store.shown!r} was deleted")
         self._raise_fence()
         if not request.copied_end:
-            return await self._keys_to_move(view.scope, request.after)
-        if id_at(self.replica.state, view.scope) is not None:
-            self.remove(view.scope, moved_to=b"%d/%d" % (request.target, request.copied_end))
+            return await self._keys_to_move(store.scope, request.after)
+        if id_at(self.replica.state, store.scope) is not None:
+            self.remove(store, moved_to=b"%d/%d" % (request.target, request.copied_end))
         await self.replica.committed()
         return pb.ListResponse()
 
@@ -263,43 +274,43 @@ class SharedGroups:
         return response
 
 
-class SharedGroup:
-    """One group's keys in the shared table, behind the methods of ``TableServer`` that groups use.
+class SharedGroup(GroupStore):
+    """The store of a group in the shared table. It also serves the calls of clients for the group.
 
-    A group that does not exist has no keys, and refuses writes. All calls raise NotFound if the
+    A group that does not exist has no keys, and refuses commands. All calls raise NotFound if the
     group has a table of its own.
     """
 
-    def __init__(self, groups: SharedGroups, group: str) -> None:
-        self.scope = scope_of(group)
-        self.shown = group[:_SHOWN_CHARACTERS]
-        """The group id, shortened for error messages."""
-        self._group = group
+    def __init__(self, groups: SharedGroups, group: str, scope: str) -> None:
+        super().__init__(groups.server, group, SHARED_GROUP + group, scope)
         self._groups = groups
 
     @property
-    def created_revision(self) -> int:
-        """The revision at which the group was created, which differs from that of an earlier group
-        with the same id. 0: it does not exist, or has its own table."""
-        row = self._groups.replica.state.rows.get((self.scope + keys.SHARED_ID).encode())
-        if row is None or self._groups.has_own_table(self._group):
+    def shown(self) -> str:
+        """The group id, shortened for error messages."""
+        return self.group[:_SHOWN_CHARACTERS]
+
+    @property
+    def incarnation(self) -> int:
+        """The revision at which the group was created."""
+        row = self.rows.get(keys.SHARED_ID)
+        if row is None or self._groups.has_own_table(self.group):
             return 0
         return row.created_revision
 
     def check_is_here(self) -> None:
-        """Raise NotFound if the group has its own table, and Unavailable if that is not known."""
         self._groups.check_metadata()
-        if self._groups.has_own_table(self._group):
+        if self._groups.has_own_table(self.group):
             raise NotFound(f"group {self.shown!r} has moved to a table of its own: try again")
 
     def check_exists(self) -> None:
         self.check_is_here()
-        if not self.created_revision:
+        if not self.incarnation:
             raise UnknownGroup(self.shown)
 
     async def get(self, request: pb.GetRequest) -> pb.GetResponse:
         scoped = pb.GetRequest(keys=[self.scope + key for key in request.keys])
-        response = await self._groups.server.get(scoped)
+        response = await self.server.get(scoped)
         self._finish_read(response.entries)
         return response
 
@@ -309,7 +320,7 @@ class SharedGroup:
             after=self.scope + request.after,
             limit=request.limit,
         )
-        response = await self._groups.server.list(scoped)
+        response = await self.server.list(scoped)
         self._finish_read(response.entries)
         return response
 
@@ -324,11 +335,11 @@ class SharedGroup:
         self, requested: Sequence[pb.Command], admission: Admission | None = None
     ) -> Sequence[Outcome]:
         scoped = [self._scoped(command) for command in requested]
-        await self._groups.replica.lead()
+        await self.replica.lead()
         # The server appends before its first suspension, so these checks still hold then.
         self.check_exists()
         self._check_room(scoped)
-        return await self._groups.server.write(scoped, admission)
+        return await self.server.write(scoped, admission)
 
     def _scoped(self, command: pb.Command) -> pb.Command:
         """Return ``command`` with the scope before each key.
@@ -357,7 +368,7 @@ class SharedGroup:
     def _check_room(self, commands: Sequence[pb.Command]) -> None:
         """Raise TableFull if a group at its limit would grow. A usual offset commit only replaces
         small values, and skips the scan that measures the group."""
-        state = self._groups.replica.state
+        state = self.replica.state
         changes = (change for command in commands for change in command.transaction.changes)
         if not any(_grows(state, change) for change in changes):
             return
@@ -368,17 +379,17 @@ class SharedGroup:
             raise TableFull(SHARED_GROUP + self.shown, MAX_GROUP_BYTES)
 
 
-def _keys_in_deletion_order(state: TableState, scope: str) -> list[str]:
+def _keys_in_deletion_order(rows: GroupRows) -> list[str]:
     """All keys of a group, ordered so that a crash can interrupt their deletion after any batch.
 
     The committed offsets go first, before the keys that describe them. The keys by which the group
     exists and expires go last, so that a half-deleted group is still found.
     """
     offsets, others, last = [], [], []
-    for key, _ in rows_of(state, scope):
-        if key.startswith(scope + keys.POSITION):
+    for key, _ in rows.under(""):
+        if key.startswith(keys.POSITION):
             offsets.append(key)
-        elif key in (scope + keys.UNUSED, scope + keys.SHARED_ID):
+        elif key in (keys.UNUSED, keys.SHARED_ID):
             last.append(key)
         else:
             others.append(key)
@@ -390,15 +401,3 @@ def _grows(state: TableState, change: pb.Change) -> bool:
         return False
     present = value_of(state, change.key)
     return present is None or len(change.value) > max(len(present), _USUAL_VALUE_BYTES)
-
-
-def write_keys(replica: TableReplica, writes: Iterable[tuple[str, bytes | None]]) -> None:
-    """Append these writes of small values in order, without waiting for their commit. A value of
-    None deletes its key."""
-    remaining = iter(writes)
-    while some := list(islice(remaining, _KEYS_PER_BATCH)):
-        changes = replica.new_changes()
-        changes.begin()
-        for key, value in some:
-            changes.write(key.encode(), value)
-        replica.append(changes)

@@ -1,11 +1,7 @@
 """Runs the consumer groups of Kafka's clients whose tables this node leads.
 
-Each consumer group is stored in a *table*, a replicated key-value store with one Raft group. The
-node that leads the table is the group's *coordinator*, for one Raft *term* at a time. *Native*
+The node that leads the table of a group is its *coordinator*, for one Raft term at a time. *Native*
 members use quorumlog's own client, and keep their state in the same table.
-
-The *shared table* has many groups, each under its *scope* (``groups/stores/shared.py``). The
-part of one group has a name as a table does, and its coordinator leads the shared table.
 
 A group is loaded by its first request, and stays in memory while it has members and the term lasts.
 Its changes are appended to the table in the step that makes them, and the answers wait for their
@@ -30,8 +26,6 @@ from typing import Final, TypeVar
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog._base.runtime.tasks import Tasks
-from quorumlog._shared.tables.replica import TableReplica
-from quorumlog._shared.tables.server import TableServer
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.table import AsyncTable
@@ -51,7 +45,7 @@ from quorumlog.protocol.names import (
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of
 from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.broker.tables import NodeTables
-from quorumlog.server.groups.stores.shared import SharedGroup
+from quorumlog.server.groups.stores.store import GroupStore
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import limits, stored
 from quorumlog.server.kafka.groups.migration import ClassicMembers
@@ -97,17 +91,17 @@ class _OneTerm(ClusterTable):
     """
 
     def __init__(
-        self, port: ClusterTable, server: TableServer | SharedGroup, is_current: Callable[[], bool]
+        self, port: ClusterTable, store: GroupStore, is_current: Callable[[], bool]
     ) -> None:
         super().__init__(port.owner, port.name)
         self.bind(port._topic_id)
-        self._server = server
+        self._store = store
         self._is_current = is_current
 
     async def write(self, command: pb.Command, doubt: Doubt | None = None) -> pb.Result:
         if not self._is_current():
             raise _moved()
-        [outcome] = await self._server.write([command])
+        [outcome] = await self._store.write([command])
         if isinstance(outcome, QuorumlogError):
             raise outcome
         return outcome
@@ -117,9 +111,8 @@ class LedGroup:
     """One consumer group in one term of its table. Change ``group`` only within :meth:`changing`.
 
     Attributes:
-        replica: this node's replica of the table.
+        store: its keys at this node's replica of the table.
         topic_id: that of the topic that has the table.
-        scope: the beginning of the group's keys in that replica.
         table: for the commits of positions. Its writes fail when the term is over.
         users: the number of requests that keep the group in memory.
         size_bytes: what the coordinator has last counted for the group.
@@ -127,19 +120,16 @@ class LedGroup:
 
     def __init__(
         self,
-        server: TableServer,
+        store: GroupStore,
         port: ClusterTable,
         new_id: Callable[[str], str],
-        shared: SharedGroup | None,
         metadata: MetadataState,
     ) -> None:
-        """``shared`` is the group's part of ``server``, or None if the whole table is its own."""
         self.topic_id = port._topic_id
-        self.scope = "" if shared is None else shared.scope
-        self._shared = shared
-        self._created_revision = 0 if shared is None else shared.created_revision
-        self.replica = replica = server.replica
-        self._first_token = server.first_token
+        self.store = store
+        self._incarnation = store.incarnation
+        self._replica = replica = store.replica
+        self._first_token = store.server.first_token
         self.users = self.size_bytes = 0
         self._port = ClusterTable(port.owner, topic_of_table(port.name))
         """For the lease, which belongs to the whole table."""
@@ -148,30 +138,30 @@ class LedGroup:
         self._term = replica.term
         self._now_s = asyncio.get_running_loop().time
         self.group = Group(new_id, limits.INITIAL_DELAY_MS / 1000)
-        self._seats = Seats(replica, metadata, self.scope, port.owner.clock)
+        self._seats = Seats(store, metadata, port.owner.clock)
         """It has the lease of the members, by its number in the rows, or 0. The id of the lease in
         commands is greater by ``_first_token``."""
         self.seated = SeatedGroup(self._seats, self._now_s())
         self._classic = ClassicMembers(self.seated, self._seats, self.group, new_id)
         self._granting = asyncio.Lock()
         self._is_closed = False
-        one_term = _OneTerm(port, shared or server, lambda: self.is_current)
+        one_term = _OneTerm(port, store, lambda: self.is_current)
         self.table = AsyncTable[bytes](one_term, None)
         self._last_commits: dict[Source, asyncio.Event] = {}
         """For each partition with commits in progress: the end of the last one."""
-        stored.load(self.group, replica.state, self._now_s(), self.scope)
+        stored.load(self.group, store.rows, self._now_s())
         # Keys of members that could not be loaded are deleted by the first change.
         self._stored_version = -1 if self._seats.lease and not self.has_members else 0
         """The ``version`` of the group that the table has."""
 
     @property
     def is_current(self) -> bool:
-        """Whether memory still matches the table: the term goes on, the lease has not ended, and a
-        shared group has neither moved nor been deleted."""
-        replica = self.replica
+        """Whether memory still matches the table: the term goes on, the lease has not ended, and
+        the group has neither moved nor been deleted."""
+        replica = self._replica
         is_leading = replica.term == replica.log.term == self._term
         has_lease = not self._seats.lease or self._seats.lease in replica.state.leases
-        is_here = self._shared is None or self._shared.created_revision == self._created_revision
+        is_here = self.store.incarnation == self._incarnation
         return is_leading and has_lease and is_here and not self._is_closed
 
     @property
@@ -194,18 +184,13 @@ class LedGroup:
             if not self._is_closed:
                 self._classic.unseat_if_alone(self._now_s())
                 if self._stored_version != self.group.version:
-                    self._store()
+                    self._append_changes()
 
-    def _store(self) -> None:
+    def _append_changes(self) -> None:
         """Append the changes of the group to its table, without waiting for their commit."""
-        replica = self.replica
-        writes = stored.writes(self.group, replica.state, self._seats.lease, self.scope)
-        changes = replica.new_changes()
-        changes.begin()
-        for key, value, lease in writes:
-            changes.write(key.encode(), value, lease=0 if value is None else lease)
+        writes = stored.writes(self.group, self.store.rows, self._seats.lease)
         try:
-            replica.append(changes)
+            self.store.append(writes, is_atomic=True)
         except BaseException:
             # Memory is now ahead of the table. The next request loads the group again.
             self.close()
@@ -237,7 +222,7 @@ class LedGroup:
     async def committed(self) -> None:
         """Wait until all changes so far are committed. Raises NOT_COORDINATOR if the term
         is over."""
-        await self.replica.committed()
+        await self._replica.committed()
         if not self.is_current:
             raise _moved()
 
@@ -492,11 +477,11 @@ class Coordinator:
             return None
         replica = server.replica
         await replica.lead()
-        shared = self._tables.shared(server).group(group_in(table)) if is_shared(table) else None
-        if shared is not None and not await _exists(shared, replica):
+        store = self._tables.group_store(topic_of_table(table), server, group_in(table))
+        if not await _exists(store):
             return None
         known = self.loaded(table)
-        if known is not None and known.replica is replica:
+        if known is not None and known.store.replica is replica:
             return known
         if table not in self._groups and len(self._groups) >= limits.MAX_GROUPS:
             raise self._full(f"{limits.MAX_GROUPS} groups")
@@ -507,7 +492,7 @@ class Coordinator:
             return f"{_NOT_IN_IDS.sub('_', client_id)}-{origin}-{next(self._numbers)}"
 
         port, metadata = self._port(table, topic_id), self._broker.metadata
-        led = self._groups[table] = LedGroup(server, port, new_id, shared, metadata)
+        led = self._groups[table] = LedGroup(store, port, new_id, metadata)
         self._tasks.start(self._run(table, led), "kafka-group")
         return led
 
@@ -538,7 +523,7 @@ class Coordinator:
     def _step(self, table: str, led: LedGroup) -> bool:
         """Remove the members whose time is over. Returns whether the group has to stay
         in memory."""
-        if self._tables.table(topic_of_table(table), ANY_TOPIC).replica is not led.replica:
+        if self._tables.table(topic_of_table(table), ANY_TOPIC).replica is not led.store.replica:
             return False
         led.expire()
         size_bytes = led.group.size_bytes + led.seated.size_bytes
@@ -547,15 +532,15 @@ class Coordinator:
         return bool(led.users or led.seated.members) or not led.group.is_idle
 
 
-async def _exists(shared: SharedGroup, replica: TableReplica) -> bool:
-    """Whether a group is in the shared table. ``replica`` leads, and does so again afterwards."""
-    if not shared.created_revision:
+async def _exists(store: GroupStore) -> bool:
+    """Whether the table has the group. The replica leads, and does so again afterwards."""
+    if not store.incarnation:
         # Another node may lead by now, and have the group.
         async with reading_within():
-            await replica.log.confirm()
-        await replica.lead()
-    shared.check_is_here()
-    return bool(shared.created_revision)
+            await store.replica.log.confirm()
+        await store.replica.lead()
+    store.check_is_here()
+    return bool(store.incarnation)
 
 
 def _moved() -> Refusal:

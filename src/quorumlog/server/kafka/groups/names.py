@@ -2,7 +2,9 @@
 group, and our errors into the codes that Kafka has for groups."""
 
 from quorumlog import errors
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol.group_keys import SHARED_ID
 from quorumlog.protocol.names import (
     GROUP_TABLE,
     MAX_GROUP_CHARACTERS,
@@ -39,6 +41,12 @@ def is_shared(table: str) -> bool:
 def group_in(table: str) -> str:
     """The reverse of :func:`table_of`."""
     return table.removeprefix(SHARED_GROUP if is_shared(table) else GROUP_TABLE)
+
+
+async def is_missing(table: AsyncTable[bytes]) -> bool:
+    """Whether ``table`` is that of a group which the shared table does not have. The topic of any
+    other table exists only together with its group."""
+    return is_shared(table.name) and await table.get(SHARED_ID) is None
 
 
 def missing_group() -> Refusal:

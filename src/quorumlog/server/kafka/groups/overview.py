@@ -11,13 +11,12 @@ from enum import StrEnum
 from functools import cache, partial
 from typing import NamedTuple
 
-from quorumlog._shared.tables.state import TableState
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import OWNS, Source
 from quorumlog.server.groups import assignor
 from quorumlog.server.groups.balance import balanced, in_ranges
-from quorumlog.server.groups.control import rows_of, value_of
+from quorumlog.server.groups.stores.store import GroupRows
 from quorumlog.server.kafka.groups import seats, stored
 from quorumlog.server.kafka.groups.seats import AWAY, SeatedMember
 from quorumlog.server.metadata.state import MetadataState
@@ -59,11 +58,11 @@ class Overview(NamedTuple):
     members: list[ShownMember]
 
 
-def is_seated(state: TableState, scope: str) -> bool:
+def is_seated(rows: GroupRows) -> bool:
     """Whether the group has Kafka's type "consumer". Without Kafka members, it keeps its type."""
-    if stored.lease_of(state, scope):
-        return assignor.seats_kafka(state, scope)
-    return value_of(state, scope + keys.KAFKA_SEATED) is not None
+    if stored.lease_of(rows):
+        return assignor.seats_kafka(rows)
+    return rows.value(keys.KAFKA_SEATED) is not None
 
 
 async def fetch_is_seated(table: AsyncTable[bytes]) -> bool:
@@ -75,15 +74,11 @@ async def fetch_is_seated(table: AsyncTable[bytes]) -> bool:
     return keys.KAFKA_SEATED in found
 
 
-def read(state: TableState, scope: str, metadata: MetadataState) -> Overview:
+def read(rows: GroupRows, metadata: MetadataState) -> Overview:
     """Members from before a restore do not count."""
-    members = (
-        (key[len(scope) :], row.value)
-        for key, row in rows_of(state, scope + keys.MEMBER)
-        if row.lease > state.skipped.stop
-    )
-    seat_keys = ((key[len(scope) :], row.value) for key, row in rows_of(state, scope + keys.SEAT))
-    return _overview(members, seat_keys, value_of(state, scope + keys.KAFKA_EPOCH), metadata)
+    members = ((key, row.value) for key, row in rows.under(keys.MEMBER) if rows.has_live_lease(row))
+    seat_keys = ((key, row.value) for key, row in rows.under(keys.SEAT))
+    return _overview(members, seat_keys, rows.value(keys.KAFKA_EPOCH), metadata)
 
 
 async def fetch(table: AsyncTable[bytes], metadata: MetadataState) -> Overview:

@@ -16,23 +16,20 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from quorumlog._base.ports import Clock
-from quorumlog._shared.tables.replica import TableReplica
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Source
 from quorumlog.protocol.kafka_assignments import AWAY_EPOCH, CONSUMER
 from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES
 from quorumlog.server.groups import assignor
-from quorumlog.server.groups.control import rows_of, value_of
 from quorumlog.server.groups.ports import Layout
+from quorumlog.server.groups.stores.store import GroupStore, Write
 from quorumlog.server.kafka.groups import rebalance, stored, timing
-from quorumlog.server.kafka.groups.stored import Write
 from quorumlog.server.metadata.state import MetadataState
 
 AWAY: Final = AWAY_EPOCH
 """The epoch of a static member that has left, and will return."""
 
 _MAX_EPOCH: Final = (1 << 31) - 1
-_BATCH_BYTES: Final = 512 * 1024
 _SMALL_GROUP: Final = 500
 """With more partitions and members, one assignment covers the changes of many members."""
 _KEYS_PER_REST: Final = 4000
@@ -99,15 +96,12 @@ class Seats:
         is_moving: some partitions are on their way to other members.
     """
 
-    def __init__(
-        self, replica: TableReplica, metadata: MetadataState, scope: str, clock: Clock
-    ) -> None:
+    def __init__(self, store: GroupStore, metadata: MetadataState, clock: Clock) -> None:
         self._clock = clock
-        self._replica = replica
+        self._store = store
         self._metadata = metadata
-        self._scope = scope
-        self.lease = stored.lease_of(replica.state, scope)
-        self._number = keys.number_of(value_of(replica.state, scope + keys.KAFKA_EPOCH)) or 0
+        self.lease = stored.lease_of(store.rows)
+        self._number = keys.number_of(store.rows.value(keys.KAFKA_EPOCH)) or 0
         self.is_moving = False
         self._is_small = True
         self._is_due = True
@@ -126,11 +120,11 @@ class Seats:
 
     def load(self) -> list[SeatedMember]:
         """Those of an earlier coordinator. One that cannot be read has to join again."""
-        state = self._replica.state
-        if not assignor.seats_kafka(state, self._scope):
+        rows = self._store.rows
+        if not assignor.seats_kafka(rows):
             return []
-        rows = rows_of(state, self._scope + keys.KAFKA_MEMBER)
-        return list(filter(None, (decode(row.value) for _, row in rows if row.lease)))
+        members = rows.under(keys.KAFKA_MEMBER)
+        return list(filter(None, (decode(row.value) for _, row in members if row.lease)))
 
     def next_number(self) -> int:
         """A new epoch or token, which the next :meth:`store` makes final."""
@@ -139,11 +133,10 @@ class Seats:
 
     def begin(self, members: Collection[SeatedMember], generation: int) -> None:
         """Seat the group, with the partitions that its classic ``members`` have."""
-        state, writes = self._replica.state, []
+        writes = []
         # Classic members may have the partitions that wait for a static native member.
         for prefix in (keys.SEAT if members else keys.SEAT + "k", keys.KAFKA_MEMBER):
-            found = rows_of(state, self._scope + prefix)
-            writes += [Write(key.removeprefix(self._scope), None) for key, _ in found]
+            writes += [Write(key, None) for key, _ in self._store.rows.under(prefix)]
         for member in members:
             owner = keys.encode(keys.Owner(member.token, 0))
             writes += [
@@ -200,22 +193,22 @@ class Seats:
 
     def forget_if_classic(self) -> None:
         """Delete the keys of Kafka's seats, unless members still have them."""
-        if not assignor.seats_kafka(self._replica.state, self._scope):
+        if not assignor.seats_kafka(self._store.rows):
             found = self._seat_keys(keys.SEAT + "k")
             self._append(*(Write(keys.seat_key(*each), None) for each in found))
 
     def revision_of(self, member: SeatedMember) -> int:
-        row = self._replica.state.rows.get(f"{self._scope}{keys.KAFKA_MEMBER}{member.id}".encode())
+        row = self._store.rows.get(keys.KAFKA_MEMBER + member.id)
         return 0 if row is None else row.revision
 
     def read_timing(self) -> timing.Timing:
-        return timing.read(self._replica.state, self._scope)
+        return timing.read(self._store.rows)
 
     def has_natives(self) -> bool:
-        return bool(stored.native_members(self._replica.state, self._scope))
+        return bool(stored.native_members(self._store.rows))
 
     def native_instances(self) -> set[str]:
-        seats = (each.seat for each in stored.native_members(self._replica.state, self._scope))
+        seats = (each.seat for each in stored.native_members(self._store.rows))
         return {seat[1:] for seat in seats if seat.startswith("@")}
 
     def end_native_wait(self, instance: str) -> None:
@@ -258,14 +251,13 @@ class Seats:
     def assign_if_due(self) -> None:
         """Call this regularly. It also notices changes of the topics, of native members, and of
         their seats, whose keys may expire."""
-        state = self._replica.state
         if self._rest_checks:
             self._rest_checks -= 1
             return
-        seen = state.keys.version, self._metadata.applied_index
+        seen = self._store.replica.state.keys.version, self._metadata.applied_index
         if seen != self._seen and not self._is_due:
             self._is_due = (
-                self._seat_count != self._count(keys.SEAT)
+                self._seat_count != self._store.rows.count_under(keys.SEAT)
                 or self._natives != self._native_keys()
                 or self._layouts != self._layouts_of(self._topics)
             )
@@ -274,33 +266,22 @@ class Seats:
             self._assign()
 
     def _assign(self) -> None:
-        state, scope = self._replica.state, self._scope
-        self._natives, self._topics = self._native_keys(), assignor.subscribed(state, scope)
+        rows = self._store.rows
+        self._natives, self._topics = self._native_keys(), assignor.subscribed(rows)
         self._layouts = self._layouts_of(self._topics)
         if self._purged_at != self._metadata.applied_index:
             self._append(*self._of_deleted_topics())
             self._purged_at = self._metadata.applied_index
-        steps = list(islice(assignor.needed_writes(state, self._layouts, scope), MAX_OPERATIONS))
+        steps = list(islice(assignor.needed_writes(rows, self._layouts), MAX_OPERATIONS))
         self._note_since(step.key for step in steps if step.value)
-        assignor.append_writes(self._replica, steps, scope)
+        self._store.append(steps)
         self._is_due = len(steps) == MAX_OPERATIONS
-        self.is_moving = any(self._count(f"{seat}{GIVES}/") for seat in self._seat_prefixes())
-        self._seat_count = self._count(keys.SEAT)
+        seats = rows.folders_under(keys.SEAT)
+        self.is_moving = any(rows.has_under(f"{keys.SEAT}{seat}/{GIVES}/") for seat in seats)
+        self._seat_count = rows.count_under(keys.SEAT)
         size = sum(layout.partitions for layout in self._layouts.values())
-        self._is_small = size + self._count(keys.MEMBER) <= _SMALL_GROUP
+        self._is_small = size + rows.count_under(keys.MEMBER) <= _SMALL_GROUP
         self._rest_checks = self._seat_count // _KEYS_PER_REST
-
-    def _count(self, prefix: str) -> int:
-        return self._replica.state.keys.count_with((self._scope + prefix).encode())
-
-    def _seat_prefixes(self) -> Iterator[str]:
-        """The beginning of the keys of each seat, with its last slash."""
-        first_from = self._replica.state.keys.first_from
-        after = seats = (self._scope + keys.SEAT).encode()
-        while (key := first_from(after)) is not None and key.startswith(seats):
-            seat, slash, _ = key.removeprefix(seats).partition(b"/")
-            yield f"{keys.SEAT}{seat.decode()}/"
-            after = seats + seat + (b"/\xff" if slash else b"\0")
 
     def _note_since(self, new_keys: Iterable[str]) -> None:
         """Store when Kafka's seats first get a topic. In a partition without a commit, a native
@@ -309,7 +290,7 @@ class Seats:
         topics = {source.topic for _, _, source in filter(None, given)}
         if not topics:
             return
-        row = self._replica.state.rows.get((self._scope + keys.KAFKA_SINCE).encode())
+        row = self._store.rows.get(keys.KAFKA_SINCE)
         known = keys.times_in(None if row is None else row.value)
         times_ms = dict.fromkeys(sorted(topics), self._clock.wall_ms())
         times_ms |= {topic: known[topic] for topic in (*topics, *self._topics) if topic in known}
@@ -337,28 +318,17 @@ class Seats:
         return layout_of(self._metadata, topic)
 
     def _native_keys(self) -> list[tuple[str, int]]:
-        kafka = self._scope + keys.KAFKA_MEMBER
-        rows = rows_of(self._replica.state, self._scope + keys.MEMBER)
-        return [(key, row.revision) for key, row in rows if not key.startswith(kafka)]
+        members = self._store.rows.under(keys.MEMBER)
+        return [
+            (key, row.revision) for key, row in members if not key.startswith(keys.KAFKA_MEMBER)
+        ]
 
     def _seat_keys(self, prefix: str) -> list[tuple[str, str, Source]]:
-        rows = rows_of(self._replica.state, self._scope + prefix)
-        return list(filter(None, (keys.parse_seat_key(key[len(self._scope) :]) for key, _ in rows)))
+        found = self._store.rows.under(prefix)
+        return list(filter(None, (keys.parse_seat_key(key) for key, _ in found)))
 
     def _append(self, *writes: Write) -> None:
-        replica = self._replica
-        changes = replica.new_changes()
-        changes.begin()
-        for name, value, lease in writes:
-            key = (self._scope + name).encode()
-            if value is None and key not in replica.state.rows:
-                continue
-            if changes.size_bytes >= _BATCH_BYTES:
-                replica.append(changes)
-                changes = replica.new_changes()
-                changes.begin()
-            changes.write(key, value, lease=lease)
-        replica.append(changes)
+        self._store.append(writes)
 
 
 def layout_of(metadata: MetadataState, topic: str) -> Layout | None:

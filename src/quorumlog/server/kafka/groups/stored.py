@@ -1,11 +1,7 @@
 """The members of a consumer group of Kafka's clients, as keys of the group's table.
 
-Each group has a table, and the node that leads that table is the group's *coordinator*. All keys
-about members end with one lease, which the coordinator renews. So a group becomes empty also if it
-has lost its coordinator and no member asks the next one.
-
-The number of a lease is the revision that created it, and ``state.skipped.stop`` is the revision of
-the last restore from a backup. So only a lease with a higher number was granted since then.
+All keys about members end with one lease, which the coordinator renews. So a group becomes empty
+also if it has lost its coordinator and no member asks the next one.
 
 The coordinator appends :func:`writes` after each change, and the next coordinator continues with
 :func:`load`, so that a failover needs no rebalance. The keys are
@@ -18,21 +14,18 @@ The coordinator appends :func:`writes` after each change, and the next coordinat
   so that the same tools show both kinds.
 
 A group that the node assigns has other values in the last two (``seats.py``).
-
-In the shared table, each key begins with the group's ``scope``.
 """
 
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from quorumlog._shared.tables.state import TableState
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.table_limits import MAX_VALUE_BYTES
-from quorumlog.server.groups.control import rows_of, value_of
+from quorumlog.server.groups.stores.store import GroupRows, Write
 from quorumlog.server.kafka.groups.limits import MAX_NAME_BYTES
 from quorumlog.server.kafka.groups.rebalance import Group, Member, State
 
@@ -40,21 +33,10 @@ _MAX_SHOWN_BYTES: Final = MAX_VALUE_BYTES
 """The limit for the topics in the keys of all members, so that one batch has room for all keys."""
 
 
-class Write(NamedTuple):
-    """One change of a key. None as ``value`` deletes the key."""
-
-    key: str
-    value: bytes | None
-    lease: int = 0
-
-
-def native_members(state: TableState, scope: str = "") -> list[keys.Member]:
+def native_members(rows: GroupRows) -> list[keys.Member]:
     """Return the members that use quorumlog's client. Those from before a restore do not count."""
-    return _natives(
-        (key.removeprefix(scope), row.value)
-        for key, row in rows_of(state, scope + keys.MEMBER)
-        if row.lease > state.skipped.stop
-    )
+    members = rows.under(keys.MEMBER)
+    return _natives((key, row.value) for key, row in members if rows.has_live_lease(row))
 
 
 def _natives(live: Iterable[tuple[str, bytes | None]]) -> list[keys.Member]:
@@ -66,40 +48,40 @@ def _natives(live: Iterable[tuple[str, bytes | None]]) -> list[keys.Member]:
     return [member for member in found if member is not None]
 
 
-def protocol_type_of(state: TableState, scope: str) -> str:
-    return _protocol_type(value_of(state, scope + keys.KAFKA_TYPE) or b"")
+def protocol_type_of(rows: GroupRows) -> str:
+    return _protocol_type(rows.value(keys.KAFKA_TYPE) or b"")
 
 
 def _protocol_type(value: bytes) -> str:
     return value[:MAX_NAME_BYTES].decode(errors="replace")
 
 
-def lease_of(state: TableState, scope: str = "") -> int:
+def lease_of(rows: GroupRows) -> int:
     """Return the lease of the members, or 0 if the group has no members of Kafka's protocol. Those
     from before a restore do not count."""
-    row = state.rows.get((scope + keys.KAFKA_MEMBERS).encode())
-    return row.lease if row is not None and row.lease > state.skipped.stop else 0
+    row = rows.get(keys.KAFKA_MEMBERS)
+    return row.lease if row is not None and rows.has_live_lease(row) else 0
 
 
-def summary(state: TableState, group: Group | None, scope: str = "") -> tuple[State, str]:
+def summary(rows: GroupRows, group: Group | None) -> tuple[State, str]:
     """The state and the protocol type that Kafka's tools see. ``group`` is None unless loaded."""
     if group is not None and group.members:
         return group.state, group.protocol_type
-    if lease_of(state, scope):
-        return State.STABLE, protocol_type_of(state, scope)
-    if native_members(state, scope):
+    if lease_of(rows):
+        return State.STABLE, protocol_type_of(rows)
+    if native_members(rows):
         return State.STABLE, CONSUMER
-    return State.EMPTY, protocol_type_of(state, scope)
+    return State.EMPTY, protocol_type_of(rows)
 
 
-def load(group: Group, state: TableState, now_s: float, scope: str = "") -> None:
+def load(group: Group, rows: GroupRows, now_s: float) -> None:
     """Fill a new ``group``. If the stored members cannot be read, they have to join again."""
     # Kafka's generation is a signed number of 32 bits.
-    generation = keys.number_of(value_of(state, scope + keys.KAFKA_GENERATION)) or 0
+    generation = keys.number_of(rows.value(keys.KAFKA_GENERATION)) or 0
     group.generation = generation % (1 << 31)
-    group.protocol_type = protocol_type_of(state, scope)
-    if lease_of(state, scope):
-        _resume(group, value_of(state, scope + keys.KAFKA_MEMBERS) or b"", now_s)
+    group.protocol_type = protocol_type_of(rows)
+    if lease_of(rows):
+        _resume(group, rows.value(keys.KAFKA_MEMBERS) or b"", now_s)
 
 
 async def fetch(table: AsyncTable[bytes]) -> tuple[Group, list[keys.Member]]:
@@ -160,8 +142,8 @@ def member_tree(member: Member) -> dict[str, object]:
     }
 
 
-def writes(group: Group, state: TableState, lease: int, scope: str = "") -> list[Write]:
-    """Return the changes after which the table's ``state`` shows ``group``."""
+def writes(group: Group, rows: GroupRows, lease: int) -> list[Write]:
+    """Return the changes after which ``rows`` show ``group``."""
     wanted = [
         Write(keys.KAFKA_GENERATION, b"%d" % group.generation),
         Write(keys.KAFKA_TYPE, group.protocol_type.encode()),
@@ -170,20 +152,19 @@ def writes(group: Group, state: TableState, lease: int, scope: str = "") -> list
     ]
     if group.members:
         wanted.append(Write(keys.KAFKA_SEATED, None))
-    wanted = [write._replace(key=scope + write.key) for write in wanted]
     kept = {write.key for write in wanted}
-    members = rows_of(state, scope + keys.KAFKA_MEMBER)
+    members = rows.under(keys.KAFKA_MEMBER)
     gone = [Write(key, None) for key, _ in members if key not in kept]
     # A reset of the positions compares the revision of GENERATION.
     return [
-        Write(scope + keys.GENERATION, b""),
+        Write(keys.GENERATION, b""),
         *gone,
-        *(write for write in wanted if _changes(state, write)),
+        *(write for write in wanted if _changes(rows, write)),
     ]
 
 
-def _changes(state: TableState, write: Write) -> bool:
-    row = state.rows.get(write.key.encode())
+def _changes(rows: GroupRows, write: Write) -> bool:
+    row = rows.get(write.key)
     if row is None:
         return write.value is not None
     return (row.value, row.lease) != (write.value, write.lease)

@@ -8,9 +8,8 @@ can write to the table too, so a value beyond the limits counts as missing.
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from quorumlog._shared.tables.state import TableState
 from quorumlog.protocol import group_keys as keys
-from quorumlog.server.groups.control import value_of
+from quorumlog.server.groups.stores.store import GroupRows
 from quorumlog.server.kafka.groups import limits
 
 SESSION: Final = "consumer.session.timeout.ms"
@@ -52,6 +51,5 @@ def timing_of(given: Mapping[str, int]) -> Timing:
     return Timing(values[SESSION], values[HEARTBEAT])
 
 
-def read(state: TableState, scope: str) -> Timing:
-    prefix = scope + keys.KAFKA_SETTING
-    return timing_of(given_in({name: value_of(state, prefix + name) for name in RANGES_MS}))
+def read(rows: GroupRows) -> Timing:
+    return timing_of(given_in({name: rows.value(keys.KAFKA_SETTING + name) for name in RANGES_MS}))

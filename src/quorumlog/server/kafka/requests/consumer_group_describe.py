@@ -11,7 +11,6 @@ from typing import Final
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._shared.permissions.rules import DESCRIBE, READ
 from quorumlog.errors import NotLeader, QuorumlogError
-from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.topic_id import ANY_TOPIC, topic_id_of
 from quorumlog.server.access.call_rules import STORED
@@ -19,7 +18,7 @@ from quorumlog.server.kafka import authorized
 from quorumlog.server.kafka.call import CHECKED, Api, Call
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import calls, overview
-from quorumlog.server.kafka.groups.names import group_code, is_shared, missing_group
+from quorumlog.server.kafka.groups.names import group_code, is_missing, missing_group
 from quorumlog.server.kafka.groups.overview import Overview, ShownMember
 from quorumlog.server.kafka.groups.seats import SeatedMember
 from quorumlog.server.kafka.lookups import reading_within
@@ -68,15 +67,15 @@ async def _find(call: Call, name: str) -> Overview:
         return await _fetch(call, await groups.confirmed(table))
     if led is None:
         raise missing_group()
-    if not overview.is_seated(led.replica.state, led.scope):
+    if not overview.is_seated(led.store.rows):
         raise _classic()
-    return overview.read(led.replica.state, led.scope, call.node.broker.metadata)
+    return overview.read(led.store.rows, call.node.broker.metadata)
 
 
 async def _fetch(call: Call, table_name: str) -> Overview:
     table = call.node.groups.table(table_name, ANY_TOPIC)
     async with reading_within():
-        if is_shared(table_name) and await table.get(keys.SHARED_ID) is None:
+        if await is_missing(table):
             raise missing_group()
         if not await overview.fetch_is_seated(table):
             raise _classic()

@@ -23,7 +23,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.server.kafka import authorized
 from quorumlog.server.kafka.call import CHECKED, Api, Call
 from quorumlog.server.kafka.groups import calls, overview, stored
-from quorumlog.server.kafka.groups.names import group_code, is_shared, missing_group
+from quorumlog.server.kafka.groups.names import group_code, is_missing, missing_group
 from quorumlog.server.kafka.groups.rebalance import Group, State
 from quorumlog.server.kafka.lookups import reading_within
 from quorumlog.server.kafka.wire.codes import Code
@@ -67,18 +67,18 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
         return await _read(call, name, await groups.confirmed(table))
     if led is None:
         return _missing(call, name)
-    if overview.is_seated(led.replica.state, led.scope):
+    if overview.is_seated(led.store.rows):
         return _missing(call, name, _NOT_CLASSIC)
     # Nothing changes here. ``changing`` checks that this node is still the coordinator.
     with led.changing():
-        return _described(name, led.group, stored.native_members(led.replica.state, led.scope))
+        return _described(name, led.group, stored.native_members(led.store.rows))
 
 
 async def _read(call: Call, name: str, table_name: str) -> DescribedGroup:
     """Describe a group that another node coordinates."""
     table = call.node.groups.table(table_name, ANY_TOPIC)
     async with reading_within():
-        if is_shared(table_name) and await table.get(keys.SHARED_ID) is None:
+        if await is_missing(table):
             return _missing(call, name)
         if await overview.fetch_is_seated(table):
             return _missing(call, name, _NOT_CLASSIC)

@@ -49,7 +49,7 @@ async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:
                 group.leave(Identity(result.member_id, result.group_instance_id or None), now_s)
             except Refusal as refusal:
                 result.error_code = failed(call, refusal)
-    await led.replica.committed()
+    await led.store.replica.committed()
     return LeaveGroupResponse(members=results)
 
 

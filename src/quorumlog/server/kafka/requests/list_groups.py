@@ -4,10 +4,6 @@ An admin client asks every broker, and joins the lists. So a node lists only the
 it leads, and each group appears once. Groups that the caller may not describe are left out. The
 request may name the states that it wants, such as "Stable" or "Empty", and the types: "consumer"
 for the new group protocol, and "classic" for all other groups.
-
-The state of a group is in a *table*, which is a topic whose name is ``GROUP_TABLE`` and the name of
-the group. The node that leads this table is the group's coordinator. The leader of the *shared
-table* coordinates all groups in that, each of which has its keys under a *scope*.
 """
 
 from contextlib import suppress
@@ -15,17 +11,15 @@ from typing import Final
 
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._shared.permissions.rules import CLUSTER, DESCRIBE, GROUP, resource_of
-from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError
 from quorumlog.protocol.kafka_assignments import CONSUMER
-from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
+from quorumlog.protocol.names import group_of_table, has_consumer_groups
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.server.access.denials import UNDENIED
-from quorumlog.server.groups.control import scopes_of
+from quorumlog.server.groups.stores.store import GroupStore
 from quorumlog.server.kafka.call import CHECKED, Api, Call
 from quorumlog.server.kafka.groups import overview, stored
 from quorumlog.server.kafka.groups.calls import describing
-from quorumlog.server.kafka.groups.names import group_in
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.kafka.wire.messages.list_groups import (
     ListedGroup,
@@ -44,15 +38,9 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
     for topic in call.node.broker.metadata.topics():
         # A cluster can have many topics, so other tasks get a turn from time to time.
         await defer_if_long(Work.REQUEST)
-        name = topic.name.removeprefix(GROUP_TABLE)
-        is_group = topic.config.table and name != topic.name
-        with suppress(NotLeader, NotFound):
-            if is_group and _is_visible(call, name):
-                replica = call.node.tables.table(topic.name, ANY_TOPIC).replica
-                await replica.lead()
-                listed.append(_listed(call, topic.name, replica.state, scope=""))
-            elif topic.name == SHARED_GROUPS and topic.config.table:
-                listed += await _shared(call)
+        if topic.config.table and has_consumer_groups(topic.name):
+            with suppress(NotLeader, NotFound):
+                listed += await _listed_in(call, topic.name)
     if types:
         listed = [group for group in listed if group.group_type in types]
     if wanted:
@@ -60,17 +48,17 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
     return ListGroupsResponse(groups=listed)
 
 
-async def _shared(call: Call) -> list[ListedGroup]:
-    """Return the entries of the shared groups. Raises NotLeader if another node has them."""
-    tables = call.node.tables
-    shared = tables.shared(tables.table(SHARED_GROUPS, ANY_TOPIC))
-    await shared.replica.lead()
-    state = shared.replica.state
+async def _listed_in(call: Call, table: str) -> list[ListedGroup]:
+    """Return the entries of the groups in a table. Raises NotLeader if another node has them."""
+    only_group = group_of_table(table)
+    if only_group is not None and not _is_visible(call, only_group):
+        return []  # the caller need not wait for the table of another tenant
+    server = call.node.tables.table(table, ANY_TOPIC)
+    await server.replica.lead()
     listed = []
-    for scope in scopes_of(state):
-        name = shared.name_at(scope)
-        if name is not None and _is_visible(call, name):
-            listed.append(_listed(call, SHARED_GROUP + name, state, scope))
+    for store in call.node.tables.group_stores(table, server):
+        if _is_visible(call, store.group):
+            listed.append(_listed(call, store))
         await defer_if_long(Work.REQUEST)
     return listed
 
@@ -83,14 +71,15 @@ def _is_visible(call: Call, group: str) -> bool:
     return allows(describing(group)) and allows((DESCRIBE, UNDENIED, resource_of(GROUP, group)))
 
 
-def _listed(call: Call, table: str, state: TableState, scope: str) -> ListedGroup:
-    if overview.is_seated(state, scope):
-        seen = overview.read(state, scope, call.node.broker.metadata)
-        return ListedGroup(group_in(table), CONSUMER, seen.state.value, _NEW)
-    led = call.node.groups.loaded(table)
-    stage, protocol_type = stored.summary(state, None if led is None else led.group, scope)
+def _listed(call: Call, store: GroupStore) -> ListedGroup:
+    rows = store.rows
+    if overview.is_seated(rows):
+        seen = overview.read(rows, call.node.broker.metadata)
+        return ListedGroup(store.group, CONSUMER, seen.state.value, _NEW)
+    led = call.node.groups.loaded(store.table)
+    stage, protocol_type = stored.summary(rows, None if led is None else led.group)
     return ListedGroup(
-        group_id=group_in(table),
+        group_id=store.group,
         protocol_type=protocol_type,
         group_state=stage.value,
         group_type=_CLASSIC,

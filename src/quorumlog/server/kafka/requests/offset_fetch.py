@@ -86,7 +86,7 @@ async def _check_member(call: Call, asked: OffsetFetchRequestGroup) -> None:
     """From version 9 on, a member of the new protocol names itself, and asks its coordinator."""
     if asked.member_id is not None or asked.member_epoch >= 0:
         led = await call.node.groups.find(await calls.checked_table(call, READ, asked.group_id))
-        if led is not None and overview.is_seated(led.replica.state, led.scope):
+        if led is not None and overview.is_seated(led.store.rows):
             led.seated.check_fetch(asked.member_id or "", asked.member_epoch)
 
 

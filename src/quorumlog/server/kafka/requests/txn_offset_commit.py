@@ -19,7 +19,6 @@ from quorumlog.protocol.advice import LOST_COMMITS
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import topic_of_table
 from quorumlog.protocol.transaction_keys import Producer
-from quorumlog.server.groups.control import value_of
 from quorumlog.server.kafka.call import CHECKED, Api, Call
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import calls, stored
@@ -96,8 +95,8 @@ async def _store(
         calls.check_connected(call)
         _check_member(led, request, commits)
         transaction = TransactionKey(sender.id, confirmed.after_revision)
-        state = led.replica.state
-        _append(led, pending_offsets.rows_for(table, state, led.scope, transaction, pending))
+        store = led.store
+        store.append(pending_offsets.writes_for(table, store.rows, transaction, pending))
     await led.committed()
 
 
@@ -108,7 +107,7 @@ async def _pending(
     positions = calls.positions_in(call, table, led.topic_id)
     first_positions = {}
     for first in sorted({source._replace(partition=0) for source in commits}):
-        is_missing = value_of(led.replica.state, led.scope + position_key(first)) is None
+        is_missing = led.store.rows.get(position_key(first)) is None
         needs_placeholder = is_missing and first not in commits
         first_positions[first] = (
             await positions.position_of(first, Commit()) if needs_placeholder else 0
@@ -139,20 +138,8 @@ def _check_member(
             raise Refusal(Code.ILLEGAL_GENERATION, str(refusal)) from None
         return
     with led.changing():
-        if not led.group.members and stored.native_members(led.replica.state, led.scope):
+        if not led.group.members and stored.native_members(led.store.rows):
             raise unknown_member()
-
-
-def _append(led: LedGroup, rows: Mapping[str, bytes]) -> None:
-    replica = led.replica
-    changes = replica.new_changes()
-    for key, value in rows.items():
-        if changes.size_bytes >= pending_offsets.BATCH_BYTES:
-            replica.append(changes)
-            changes = replica.new_changes()
-        changes.begin()
-        changes.write(key.encode(), value)
-    replica.append(changes)
 
 
 def _codes(call: Call) -> Codes:

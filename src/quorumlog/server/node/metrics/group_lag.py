@@ -32,18 +32,17 @@ from typing import Final, NamedTuple
 from quorumlog._base.runtime.metrics import OTHER, Samples
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._base.runtime.tasks import TaskGroup
-from quorumlog._shared.tables.state import TableState
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import Tally
 from quorumlog.protocol.group_progress import PartitionProgress
-from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, dead_letter_topic
+from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.queue_notes import count_picked
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.broker.limits import MAX_POSITIONS
 from quorumlog.server.broker.tables import NodeTables
-from quorumlog.server.groups.control import scopes_of
 from quorumlog.server.groups.progress import GroupProgress, read_progress
+from quorumlog.server.groups.stores.store import GroupStore
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.node.metrics import families as f
@@ -129,14 +128,6 @@ class _Place(NamedTuple):
     scope: str = ""
 
 
-class _Table(NamedTuple):
-    """The table of the consumer group or queue that is called ``group``."""
-
-    group: str
-    is_queue: bool
-    state: TableState
-
-
 class GroupLagMetrics:
     """The part of the metrics that measures consumer groups and queues.
 
@@ -164,17 +155,17 @@ class GroupLagMetrics:
     async def collect(self, samples: Samples) -> None:
         """Measure the groups whose turn it is, and write the latest figures of all groups."""
         now_s = asyncio.get_running_loop().time()
-        tables = await self._led_tables()
+        stores = await self._led_groups()
         # Forget the groups that this node no longer leads. New ones get the last turns.
         for place in list(self._due_s):
             await defer_if_long(Work.REQUEST)
-            if place not in tables:
+            if place not in stores:
                 del self._due_s[place]
                 self._lags.pop(place, None)
-        for place in tables:
+        for place in stores:
             await defer_if_long(Work.REQUEST)
             self._due_s.setdefault(place, now_s)
-        measured = await self._measure(tables)
+        measured = await self._measure(stores)
         for place, lags in measured.items():
             del self._due_s[place]  # so that it is inserted at the end
             self._due_s[place] = now_s
@@ -183,8 +174,8 @@ class GroupLagMetrics:
         samples.set(f.LAG_AGE, now_s - next(iter(self._due_s.values()), now_s))
         await self._write(samples)
 
-    async def _led_tables(self) -> dict[_Place, _Table]:
-        tables = {}
+    async def _led_groups(self) -> dict[_Place, GroupStore]:
+        stores = {}
         for raft_group in list(self._host.replicas):
             await defer_if_long(Work.REQUEST)
             server = self._tables.server_of(raft_group)
@@ -194,33 +185,26 @@ class GroupLagMetrics:
             # A table that is still being loaded has old positions.
             if log.term and state.end >= log.end:
                 name = self._metadata.topic_of(raft_group).name
-                for prefix in (GROUP_TABLE, QUEUE_TABLE):
-                    if name.startswith(prefix):
-                        tables[_Place(raft_group)] = _Table(
-                            name[len(prefix) :], prefix == QUEUE_TABLE, state
-                        )
-                if name == SHARED_GROUPS:
-                    shared = self._tables.shared(server)
-                    for scope in scopes_of(state):
-                        if (group := shared.name_at(scope)) is not None:
-                            tables[_Place(raft_group, scope)] = _Table(group, False, state)
-                        await defer_if_long(Work.REQUEST)
-        return tables
+                for store in self._tables.group_stores(name, server):
+                    stores[_Place(raft_group, store.scope)] = store
+                    await defer_if_long(Work.REQUEST)
+        return stores
 
-    async def _measure(self, tables: Mapping[_Place, _Table]) -> dict[_Place, list[_Lag]]:
-        """Measure those of ``tables`` whose figures are oldest, as many as one scrape may."""
+    async def _measure(self, stores: Mapping[_Place, GroupStore]) -> dict[_Place, list[_Lag]]:
+        """Measure those of ``stores`` whose figures are oldest, as many as one scrape may."""
         measured: dict[_Place, list[_Lag]] = {}
         questions: list[_Question] = []
         other_keys = 0
         for place in self._due_s:
             if len(questions) + other_keys >= POSITIONS_PER_SCRAPE:
                 break
-            table = tables[place]
-            progress = await read_progress(table.state, place.scope)
+            store = stores[place]
+            is_queue = store.table.startswith(QUEUE_TABLE)
+            progress = await read_progress(store.rows)
             other_keys += 1 + progress.other_keys
             measured[place] = []
             for topic in self._topics_of(progress):
-                lag = _Lag(table.group, topic.name, table.is_queue, progress.members[topic.name])
+                lag = _Lag(store.group, topic.name, is_queue, progress.members[topic.name])
                 lag.has_letter_topic = progress.has_letter_topic
                 measured[place].append(lag)
                 for question in self._questions(progress, topic, lag):
