@@ -1,4 +1,4 @@
-"""Clients of earlier releases meet consumer groups in the shared table, which they cannot see."""
+"""A client of release 0.8 finds a consumer group in the shared table, and takes it over."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ from quorumlog.server.kafka.groups import limits
 from quorumlog.server.kafka.wire.codes import Code
 from support.kafka_groups import commit, committed
 from support.kafka_wire import batch_of, connected
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = pytest.mark.slow
 
@@ -31,8 +31,7 @@ with quorumlog.Client(sys.argv[1]) as client:
 """
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_2, RELEASE_0_3], ids=["0.2", "0.3"])
-async def test_a_member_takes_the_group_over_and_a_queue_cannot(tmp_path, monkeypatch, release):
+async def test_a_member_takes_the_group_over_and_a_queue_cannot(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "MAX_OWN_TABLES", 0)
     ports = dict.fromkeys(("listen", "gossip", "kafka"), "127.0.0.1:0")
     async with (
@@ -47,12 +46,12 @@ async def test_a_member_takes_the_group_over_and_a_queue_cannot(tmp_path, monkey
         assert await commit(wire, 0, 2) == Code.NONE
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", PROGRAM, node.address),
-            env=os.environ | environment_of(release),
+            env=os.environ | environment_of(RELEASE_0_8),
             stdout=asyncio.subprocess.PIPE,
         )
         output, _ = await process.communicate()
         assert output.decode().splitlines() == [
-            "{}",
+            "{'g': 'consumer'}",
             "group 'g' is a consumer group: use another name",
             "2",
             "{'g': 'consumer'}",

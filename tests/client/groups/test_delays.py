@@ -107,29 +107,12 @@ def test_a_partition_at_its_limit_is_described_and_logged_until_it_has_room(smal
     test()
 
 
-def test_a_queue_keeps_the_limit_of_release_0_2_until_every_node_is_upgraded(
-    small_limits, monkeypatch
-):
-    @on_nodes(1)
-    async def test(cluster, client):
-        await fill(client, "in", 1)
-        await send(client, "in", [*[delayed(3600)] * 20, b"due"])
-        async with client.queue("in", "g") as queue:
-            with monkeypatch.context() as patch:
-                patch.setattr(NodeTables, "has_level", lambda _, level: level <= (0, 2))
-                assert await drain(queue) == []
-                assert await described(client) == (10, True)
-            assert await drain(queue) == [(20, 1)]
-
-    test()
-
-
 def test_the_table_has_room_for_a_million_scattered_records_and_for_new_workers():
     key = f"{keys.PENDING}{'t' * 30}/100/10/{10**9}".encode()
     scattered_bytes = 10**6 * size_of(key, encode_states([(0,) * 8]))
-    assert unfinished_limit(scattered_bytes, True) > 10**6
-    assert unfinished_limit(MAX_TABLE_BYTES * 3 // 4, True) == queue_state.MAX_PENDING
-    assert unfinished_limit(MAX_TABLE_BYTES * 7 // 8, True) == 0
+    assert unfinished_limit(scattered_bytes) > 10**6
+    assert unfinished_limit(MAX_TABLE_BYTES * 3 // 4) == queue_state.MAX_PENDING
+    assert unfinished_limit(MAX_TABLE_BYTES * 7 // 8) == 0
 
 
 def table_with_delayed(records: int) -> TableState:
@@ -156,7 +139,7 @@ def test_a_leader_loads_delayed_records_in_steps_and_keeps_them_encoded(records,
     assert sum(1 for _ in state.add_lane(table, SOURCE)) > records / 2100
     assert sys.getallocatedblocks() - blocks < records * (2 * ordered + 0.2)
 
-    lane, state.max_unfinished = state.lanes[SOURCE], unfinished_limit(table.size_bytes, True)
+    lane, state.max_unfinished = state.lanes[SOURCE], unfinished_limit(table.size_bytes)
     lane.fresh.append(Pending(SOURCE, records, 0, 0, 1, 0, content=Content(b"", 0)))
     assert state.pass_time(0, 500) == 0.5
     assert [each.offset for each in state.deliver(1, 1, 10, 500)] == [records]

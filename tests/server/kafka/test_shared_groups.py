@@ -15,9 +15,7 @@ from quorumlog.server.admin.topic_guard import TopicGuard
 from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.groups.stores import shared
 from quorumlog.server.groups.stores.moving import Arrival
-from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups import limits
-from quorumlog.server.kafka.groups.names import table_of
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.metadata.state import MetadataState
 from support.coordinators import in_cluster
@@ -130,13 +128,6 @@ def test_the_empty_id_has_positions_but_no_members():
         assert await delete(wire, "") == Code.NONE
 
     run(test)
-
-
-def test_below_level_0_4_an_unusual_id_is_refused_with_advice():
-    assert table_of(MetadataState(), "g") == TABLE
-    with pytest.raises(Refusal, match="raise-level") as refused:
-        table_of(MetadataState(), "team/app")
-    assert refused.value.code == Code.INVALID_GROUP_ID
 
 
 def test_one_request_can_name_several_groups():

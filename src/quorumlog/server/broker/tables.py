@@ -508,9 +508,6 @@ class NodeTables:
             raise Unavailable(f"this node does not know topic {source.topic!r} yet")
         return None if self.is_deleted(group) else metadata.topic_of(group).name
 
-    def has_level(self, level: tuple[int, int]) -> bool:
-        return self._metadata().has_level(level)
-
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         if self._fetch is None:
             raise Unavailable("the server has not started yet")

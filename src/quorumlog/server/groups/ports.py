@@ -47,10 +47,6 @@ class Topics(Targets, Protocol):
         """
         ...
 
-    def has_level(self, level: tuple[int, int]) -> bool:
-        """Whether the cluster has this feature level or a higher one. Raises Unavailable."""
-        ...
-
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         """Committed batches from the one with ``offset`` on, from the leader of the partition. GAP
         batches cover the offsets without records.

@@ -117,7 +117,7 @@ class _Open:
     @property
     def needs_polling(self) -> bool:
         """Whether records wait for something that wakes no duty. A woken request may not be allowed
-        to take them, so that another one is next. And a limit can rise with the feature level."""
+        to take them, so that another one is next. And a limit rises when the table shrinks."""
         state = self.state
         is_blocked = any(lane.is_reported for lane in state.lanes.values())
         return is_blocked or (bool(self.waiters) and state.has_work)
@@ -522,8 +522,7 @@ class QueueServer:
 
     def _set_limit(self, state: QueueState) -> None:
         """Set how many unfinished records the queue may have, by the size of its table."""
-        is_upgraded = self._topics.has_level((0, 3))
-        state.max_unfinished = unfinished_limit(self._replica.state.size_bytes, is_upgraded)
+        state.max_unfinished = unfinished_limit(self._replica.state.size_bytes)
 
     def _change(self, topic: str, decide: Callable[[Changes], T]) -> T:
         """Call ``decide``, which changes the state of the queue, and append those changes."""

@@ -114,19 +114,15 @@ _READY: Final = 2000
 """Records whose time has come stay encoded while their partition has this number to deliver."""
 
 
-def unfinished_limit(table_bytes: int, is_upgraded: bool) -> int:
+def unfinished_limit(table_bytes: int) -> int:
     """The number of unfinished records from which a partition takes no more.
 
     The last eighth of the table stays free, because no consumer can join a full one. The eighth
     before it is for partitions with few records, so that the others do not block them.
-
-    Args:
-        is_upgraded: whether the cluster has level 0.3. A leader of 0.2 reads the same keys, but
-            decodes all of them in one turn of its event loop.
     """
     if table_bytes >= _FULL_TABLE_BYTES:
         return 0
-    return MAX_UNFINISHED if is_upgraded and table_bytes < _LARGE_TABLE_BYTES else MAX_PENDING
+    return MAX_UNFINISHED if table_bytes < _LARGE_TABLE_BYTES else MAX_PENDING
 
 
 @dataclass(slots=True, eq=False)

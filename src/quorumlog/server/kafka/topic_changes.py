@@ -39,7 +39,6 @@ from quorumlog.server.kafka.settings.changing import Change, Edit, Operation, ch
 from quorumlog.server.kafka.settings.shown import Resource
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.model import Topic, check_partition_count
 from quorumlog.server.metadata.proposer import wait_for_metadata
 
@@ -214,14 +213,11 @@ async def _make(call: Call, topic: Topic, change: Change) -> None:
     The meaning of a setting depends on others. Without the condition, a new ``retention.ms`` and a
     concurrent ``cleanup.policy=compact`` would give a compacted topic a limit that deletes keys.
     """
+    texts = kafka_edits_between({}, topic.kafka_settings)
+    expected = asdict(topic.config) | {"kafka_settings": texts}
+    del expected["loss_guard"]  # a recovery may change it, and no setting depends on it
     try:
-        if call.node.broker.metadata.has_level(LEVEL_0_4):
-            texts = kafka_edits_between({}, topic.kafka_settings)
-            expected = asdict(topic.config) | {"kafka_settings": texts}
-            del expected["loss_guard"]  # release 0.5 refuses it, and no setting depends on it
-            await call.client._alter_topic_from(topic.name, expected, change.native)
-        else:
-            await call.client.alter_topic(topic.name, config=change.with_policy(topic.config))
+        await call.client._alter_topic_from(topic.name, expected, change.native)
     except InvalidArgument as error:
         raise Refusal(Code.INVALID_CONFIG, str(error)) from error
     await until_shown(call, topic.name, lambda now: now is None or change.is_made_in(now))

@@ -72,8 +72,7 @@ class Packer:
         """The deadline and the key of the last row that it has looked at."""
 
     def is_due(self, state: TableState, now_ms: int) -> bool:
-        """Whether :meth:`pack` has a row to look at. Packing begins only in a large table, because
-        release 0.4 takes a packed id for an expired one."""
+        """Whether :meth:`pack` has a row to look at. Only a large table needs packing."""
         if state.size_bytes <= limits.PACK_ABOVE_BYTES:
             return False
         following = state.deadline_after(self._visited)

@@ -1,10 +1,8 @@
 """Turns the batch of a Kafka producer into a *draft*: a batch of ours that has no offsets yet.
 
-Produce calls :func:`draft_of` for each partition. From feature level 0.4 on, the draft keeps
-Kafka's *body*, the part of the batch that its checksum covers. The records are translated into our
-own body in four cases:
+Produce calls :func:`draft_of` for each partition. The draft keeps Kafka's *body*, the part of the
+batch that its checksum covers. The records are translated into our own body in three cases:
 
-- The cluster has a lower level. The body is then not compressed, as with release 0.3.
 - The topic has a key index, which adds versions to the body.
 - The topic has ``LogAppendTime``. Our body has no times then, so the time of the append counts.
 - The batch is not a usual one (``check`` in ``log/format/loops/plain/from_kafka.py``).
@@ -41,7 +39,6 @@ from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.kafka.settings.producing import NO_RULES, BatchRules, rules_of
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, Buffer
 
@@ -173,8 +170,6 @@ def _translated(
 
 
 def _form_of(metadata: MetadataState, topic: str) -> Form:
-    if not metadata.has_level(LEVEL_0_4):
-        return PLAIN
     if not metadata.has_topic(topic):
         return AS_SENT
     config = metadata.topic(topic).config

@@ -44,7 +44,6 @@ from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
 from quorumlog.log.format.loops import to_kafka
 from quorumlog.log.format.records import plain_body
 from quorumlog.protocol.topic_config import AS_PRODUCED
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import Buffer
 
@@ -72,10 +71,10 @@ _COMMIT_VALUE: Final = struct.pack(">hi", 0, 0)
 def takes_zstd(fetch_version: int, metadata: MetadataState, topic: str) -> bool:
     """Whether a consumer gets zstd. Otherwise it gets such batches without compression.
 
-    Some consumers lack zstd although their version allows it. Release 0.3 sent none, so that stays
-    so until the feature level is raised. From then on, the topic's ``compression`` can prevent it.
+    Some consumers lack zstd although their version allows it, so the topic's ``compression`` can
+    prevent it.
     """
-    if fetch_version < _FETCH_WITH_ZSTD or not metadata.has_level(LEVEL_0_4):
+    if fetch_version < _FETCH_WITH_ZSTD:
         return False
     return metadata.topic(topic).config.compression in (AS_PRODUCED, "zstd")
 

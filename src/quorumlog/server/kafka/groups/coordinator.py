@@ -64,7 +64,6 @@ from quorumlog.server.kafka.groups.seated import JOINS, Heartbeat, SeatedGroup, 
 from quorumlog.server.kafka.groups.seats import Seats
 from quorumlog.server.kafka.lookups import reading_within
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState
 
 _log = get_logger(__name__)
@@ -400,7 +399,7 @@ class Coordinator:
         metadata = self._broker.metadata
         if not can_have_table(group):
             return False
-        if not metadata.has_level(LEVEL_0_4) or GROUP_TABLE + group in self._creating:
+        if GROUP_TABLE + group in self._creating:
             return True
         tables = {topic.name for topic in metadata.topics() if topic.name.startswith(GROUP_TABLE)}
         return len(tables.union(self._creating)) < limits.MAX_OWN_TABLES

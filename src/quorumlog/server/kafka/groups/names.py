@@ -7,14 +7,12 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.protocol.group_keys import SHARED_ID
 from quorumlog.protocol.names import (
     GROUP_TABLE,
-    MAX_GROUP_CHARACTERS,
     SHARED_GROUP,
     SHARED_GROUPS,
     can_have_table,
 )
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.state import MetadataState
 
 
@@ -28,9 +26,6 @@ def table_of(metadata: MetadataState, group: str) -> str:
         own = GROUP_TABLE + group
         if metadata.has_topic(own) or not metadata.has_topic(SHARED_GROUPS):
             return own
-    elif not metadata.has_level(LEVEL_0_4):
-        feature = f"a group id other than 1 to {MAX_GROUP_CHARACTERS} of a-z A-Z 0-9 . _ -"
-        raise Refusal(Code.INVALID_GROUP_ID, str(too_low(metadata.level, feature, LEVEL_0_4)))
     return SHARED_GROUP + group
 
 

@@ -30,7 +30,6 @@ from quorumlog.server.kafka.wire.messages.alter_partition_reassignments import (
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.growth import all_have_replicas
-from quorumlog.server.metadata.levels import LEVEL_0_4
 
 
 async def _handle(
@@ -102,13 +101,12 @@ async def _adopt_replica_count(call: Call, name: str) -> None:
     otherwise get the old one.
 
     Another caller may change the partitions before the command is applied. Without
-    ``moves_nothing``, which needs feature level 0.4, the command would undo that change.
+    ``moves_nothing``, the command would undo that change.
     """
     metadata = call.node.broker.metadata
     topic = metadata.topic(name)
     count = len(topic.partitions[0].target)
-    is_new_count = count != topic.replicas and all_have_replicas(topic, count)
-    if is_new_count and metadata.has_level(LEVEL_0_4):
+    if count != topic.replicas and all_have_replicas(topic, count):
         first_group = metadata.first_group(name, metadata.topic_id(name))
         message = metadata_pb2.AlterTopic(
             name=name, replicas=count, first_group=first_group, moves_nothing=True

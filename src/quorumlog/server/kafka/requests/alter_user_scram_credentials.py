@@ -31,7 +31,6 @@ from quorumlog.server.kafka.wire.messages.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 
 _MAX_CHANGES: Final = 1000
 
@@ -72,9 +71,6 @@ async def _check(call: Call, count: int) -> None:
     """Raise the errors that concern the whole request."""
     await current_policy(call)
     check_count(count, _MAX_CHANGES, "users")
-    level = call.node.broker.metadata.level
-    if level < LEVEL_0_4:
-        raise Refusal(Code.UNSUPPORTED_VERSION, str(too_low(level, "SCRAM", LEVEL_0_4)))
 
 
 async def _make(call: Call, change: _Change) -> None:

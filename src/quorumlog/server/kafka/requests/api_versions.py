@@ -24,8 +24,7 @@ clients move on when Metadata fails, and some would take a failure here for a ve
 
 _FEATURES: Final = {"group.version": 1, "transaction.version": 2}
 """By these, a client knows that it may use the new group protocol (KIP-848), and a new epoch for
-each transaction (KIP-890). They do not depend on the feature level, so a client that has connected
-before that was raised knows them too."""
+each transaction (KIP-890)."""
 _SUPPORTED: Final = [
     SupportedFeatureKey(name=name, min_version=1, max_version=highest)
     for name, highest in _FEATURES.items()

@@ -2,8 +2,7 @@
 ``group.protocol=consumer``) joins, gets and releases partitions, stays and leaves.
 
 A field that is null has not changed since the member's last request. Topics are named by their ids.
-``kafka/groups/seated.py`` has the rules. Until all nodes run release 0.8, no member can join,
-because any of them may become its coordinator.
+``kafka/groups/seated.py`` has the rules.
 """
 
 from collections.abc import Iterable
@@ -36,7 +35,6 @@ from quorumlog.server.kafka.wire.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatResponseTopicPartitions,
 )
 
-_RELEASE: Final = (0, 8)
 _CHOOSES_ID_FROM: Final = 1
 _CLIENT_ID_CHARACTERS: Final = 100
 
@@ -144,12 +142,6 @@ async def _matches(call: Call, pattern: str) -> list[str]:
 
 async def _group(call: Call, table: str, request: ConsumerGroupHeartbeatRequest) -> LedGroup:
     groups, joins = call.node.groups, request.member_epoch == JOINS
-    if joins and not call.node.broker.metadata.every_node_runs(_RELEASE):
-        raise Refusal(
-            Code.UNSUPPORTED_VERSION,
-            "group.protocol=consumer needs release 0.8 on all nodes: upgrade them, or set "
-            "group.protocol=classic",
-        )
     led = await groups.find(table)
     if led is None and not joins:
         raise unknown_member()

@@ -27,7 +27,6 @@ from quorumlog.server.kafka.wire.messages.create_acls import (
     CreateAclsRequest,
     CreateAclsResponse,
 )
-from quorumlog.server.metadata.levels import check_rule_level
 from quorumlog.server.metadata.permissions import MAX_RULES
 
 _WITHHELD: Final = (
@@ -49,9 +48,9 @@ async def _handle(call: Call, request: CreateAclsRequest) -> CreateAclsResponse:
     for acl in acls:
         await defer_if_long(Work.REQUEST)
         try:
-            rules[acl] = _rule(call, acl)
+            rules[acl] = rule_of(acl)
         except InvalidArgument as error:
-            wider = _for_all_hosts(call, acl)
+            wider = _for_all_hosts(acl)
             errors[acl] = failure(call, error if wider is None else _was_widened(wider))
             if wider is not None:
                 rules[acl] = wider
@@ -79,18 +78,11 @@ def _acl(creation: AclCreation) -> Acl:
     )
 
 
-def _rule(call: Call, acl: Acl) -> Rule:
-    rule = rule_of(acl)
-    # The command checks this too, but would fail for the other ACLs as well.
-    check_rule_level(rule.operation, rule.resource, call.node.broker.metadata.level)
-    return rule
-
-
-def _for_all_hosts(call: Call, acl: Acl) -> Rule | None:
+def _for_all_hosts(acl: Acl) -> Rule | None:
     """Return the rule that stands in for a denial whose only fault is its host. A denial for all
     users has none, because it would stop every client."""
     with suppress(InvalidArgument):
-        rule = _rule(call, replace(acl, host=WILDCARD))
+        rule = rule_of(replace(acl, host=WILDCARD))
         if rule.effect == DENY and rule.principal != WILDCARD:
             return rule
     return None

@@ -21,7 +21,7 @@ from quorumlog.server.kafka.cluster import NO_BROKER
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.groups.calls import check_group_count, checked_table, describing, failed
 from quorumlog.server.kafka.groups.names import group_code
-from quorumlog.server.kafka.transactions.calls import check_id, check_level, create_table_if_missing
+from quorumlog.server.kafka.transactions.calls import check_id, create_table_if_missing
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.kafka.wire.messages.find_coordinator import (
     Coordinator,
@@ -66,11 +66,6 @@ async def _topic_of(call: Call, key_type: int, key: str) -> str:
         call.check(describing(key))
         return topic_of_table(await checked_table(call, DESCRIBE, key))
     check_id(call, DESCRIBE, key)
-    # librdkafka, which sends version 2, repeats the request unless authorization has failed. The
-    # Java client, which sends a later one, drops the message if it has.
-    is_old = call.version < 3
-    code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED if is_old else Code.UNSUPPORTED_VERSION
-    check_level(call, code)
     await create_table_if_missing(call)
     return KAFKA_TRANSACTIONS
 

@@ -44,7 +44,6 @@ async def _for_transactions(
     call: Call, request: InitProducerIdRequest, transactional_id: str
 ) -> InitProducerIdResponse:
     calls.check_id(call, WRITE, transactional_id)
-    calls.check_level(call, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     sender, timeout_ms = _sender_of(request), request.transaction_timeout_ms
     if not 0 < timeout_ms <= MAX_TIMEOUT_MS:
         raise Refusal(

@@ -26,7 +26,7 @@ from quorumlog.server.kafka.groups.coordinator import LedGroup
 from quorumlog.server.kafka.groups.names import group_code
 from quorumlog.server.kafka.groups.positions import Commit
 from quorumlog.server.kafka.groups.rebalance import Identity, unknown_member
-from quorumlog.server.kafka.transactions.calls import Codes, check_id, check_level
+from quorumlog.server.kafka.transactions.calls import Codes, check_id
 from quorumlog.server.kafka.wire.codes import Code
 from quorumlog.server.kafka.wire.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -46,7 +46,6 @@ _ADDS_FROM: Final = 5
 async def _handle(call: Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse:
     check_id(call, WRITE, request.transactional_id)
     table = await calls.checked_table(call, WRITE, request.group_id)
-    check_level(call, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
     response = _response(request, Code.NONE)

@@ -1,8 +1,7 @@
 """Turns the edits of a request into a native change of a topic.
 
 As in Kafka, the edits apply to the settings that the topic has been given, and the result is
-checked as a whole. Below feature level 0.4 no text is stored. Only the fields of ``TopicConfig``
-change then, and a setting that would have no effect without its text is refused.
+checked as a whole.
 """
 
 from collections.abc import Iterable
@@ -13,9 +12,7 @@ from typing import Any, Final, NamedTuple
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.topic_config import (
     COMPACT,
-    DELETE,
     ORIGINAL,
-    UNSET,
     TopicConfig,
     check_cleanup,
     kafka_edits_between,
@@ -27,8 +24,6 @@ from quorumlog.server.kafka.settings import definitions as names
 from quorumlog.server.kafka.settings.definitions import (
     AS_RETENTION,
     DEFINITIONS,
-    FOR_PRODUCERS,
-    MAX_LONG,
     Kind,
     Texts,
     checked,
@@ -41,12 +36,10 @@ from quorumlog.server.kafka.settings.meaning import (
     config_after,
     given_settings,
     policy_in,
-    policy_of,
     why_untrue,
 )
 from quorumlog.server.kafka.settings.shown import NATIVE
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.model import Topic
 
 _TIERING: Final = (names.REMOTE, names.LOCAL_MS, names.LOCAL_BYTES)
@@ -54,9 +47,6 @@ _RETENTION_OF: Final = {
     names.LOCAL_MS: names.RETENTION_MS,
     names.LOCAL_BYTES: names.RETENTION_BYTES,
 }
-_LIMITS: Final = ("retention_ms", "retention_bytes")
-_BATCH_PREFIX_BYTES: Final = 12
-"""Kafka adds them to 1 MiB for its default of max.message.bytes."""
 
 
 class Operation(IntEnum):
@@ -87,20 +77,6 @@ class Change(NamedTuple):
     config: TopicConfig
     stored: Texts
     native: dict[str, Any]
-
-    def with_policy(self, before: TopicConfig) -> dict[str, Any]:
-        """:attr:`native` for a cluster below feature level 0.4, which has no conditional change.
-
-        It also names the fields that make up the policy, so that a concurrent change cannot add
-        its own to them and get ``compact,delete``. None of the added values deletes a record.
-        """
-        native = dict(self.native)
-        if DELETE not in policy_of(self.config) and policy_of(self.config) != policy_of(before):
-            native |= dict.fromkeys(_LIMITS, UNSET)
-        sets_limit = any(native.get(name, UNSET) != UNSET for name in _LIMITS)
-        if sets_limit and self.config.cleanup == DELETE:
-            native["cleanup"] = DELETE
-        return native
 
     def is_made_in(self, topic: Topic) -> bool:
         """Whether ``topic`` has all that :attr:`native` names."""
@@ -145,22 +121,19 @@ def change_of(
         _apply(edit, new, before, replicas)
     after = config_after(before, old, new)
     _check_tiering(node, old, new, stored)
+    # What native clients have set is not stored, unless the fields alone would lose it.
+    derived = given_settings(after, replicas, {})
+    wanted = {
+        name: text
+        for name, text in new.items()
+        if name in named or stored.get(name) == text or derived.get(name) != text
+    }
+    wanted |= {name: text for name, text in stored.items() if name.startswith(ORIGINAL)}
     try:
         check_cleanup(before, after)
-        if node.broker.metadata.has_level(LEVEL_0_4):
-            # What native clients have set is not stored, unless the fields alone would lose it.
-            derived = given_settings(after, replicas, {})
-            wanted = {
-                name: text
-                for name, text in new.items()
-                if name in named or stored.get(name) == text or derived.get(name) != text
-            }
-            wanted |= {name: text for name, text in stored.items() if name.startswith(ORIGINAL)}
-            return _change(before, after, stored, wanted)
+        return _change(before, after, stored, wanted)
     except InvalidArgument as error:
         raise invalid(str(error)) from error
-    _check_needs_no_text(node, after, replicas, new)
-    return _change(before, after, {}, {})
 
 
 def _change(before: TopicConfig, after: TopicConfig, stored: Texts, wanted: Texts) -> Change:
@@ -249,26 +222,3 @@ def _check_tiering(node: KafkaNode, old: Texts, new: Texts, stored: Texts) -> No
         whole = int(new.get(whole_name, -1))
         if whole >= 0 and (local == -1 or local > whole):
             raise invalid(f"{local_name} must be 0 to {whole_name}, which is {whole}, not {local}")
-
-
-def _check_needs_no_text(node: KafkaNode, after: TopicConfig, replicas: int, new: Texts) -> None:
-    """Raise Refusal for a setting whose effect needs feature level 0.4."""
-    remaining = given_settings(after, replicas, {})
-    record_bytes = node.limits.max_record_bytes
-    for name, text in new.items():
-        default = DEFINITIONS[name].default
-        if name == names.MESSAGE_BYTES:
-            needs_level = int(text) not in (record_bytes, record_bytes + _BATCH_PREFIX_BYTES)
-        elif name == names.TIME_DIFFERENCE:
-            needs_level = int(text) != MAX_LONG
-        elif name in FOR_PRODUCERS or name == names.COMPRESSION:
-            needs_level = text != str(default)
-        elif name in (names.REMOTE, names.NO_UPLOADS):
-            needs_level = is_on(new, name) != is_on(remaining, name)
-        elif name in _RETENTION_OF:
-            needs_level = int(text) >= 0 and name not in remaining
-        else:
-            needs_level = name == names.POLICY and not text
-        if needs_level:
-            level = node.broker.metadata.level
-            raise invalid(str(too_low(level, f"{name} {text or 'without a value'}", LEVEL_0_4)))

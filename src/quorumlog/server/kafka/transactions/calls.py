@@ -16,7 +16,6 @@ from quorumlog.server.kafka.call import Call
 from quorumlog.server.kafka.errors import Refusal
 from quorumlog.server.kafka.lookups import READ_LIMIT_S, reading_within
 from quorumlog.server.kafka.wire.codes import Code
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.proposer import wait_for_metadata
 from quorumlog.server.transactions.limits import MAX_ID_BYTES
 from quorumlog.server.transactions.rules import Cause, TransactionRefused
@@ -82,13 +81,6 @@ def check_id(call: Call, operation: str, transactional_id: str) -> None:
             Code.INVALID_REQUEST,
             f"transactional.id must have 1 to {MAX_ID_BYTES} bytes, not {size_bytes}",
         )
-
-
-def check_level(call: Call, code: Code) -> None:
-    """Raise Refusal with ``code`` if the cluster cannot store transactions yet."""
-    metadata = call.node.broker.metadata
-    if not metadata.has_level(LEVEL_0_4):
-        raise Refusal(code, str(too_low(metadata.level, "a transactional.id", LEVEL_0_4)))
 
 
 async def create_table_if_missing(call: Call) -> None:
