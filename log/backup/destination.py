@@ -12,13 +12,13 @@ From its start, the copy is no more readable than its sources, or than a ``<targ
 """
 
 import errno
-import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog._base.ports import Disk, Lock
 from quorumlog.errors import LogLocked, UnusableDirectory
+from quorumlog.log.backup.manifest import read_manifest, write_manifest
 from quorumlog.log.backup.privacy import keep_private
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.paths import MANIFEST_NAME, parent_of
@@ -26,11 +26,8 @@ from quorumlog.log.segments.paths import MANIFEST_NAME, parent_of
 LOCK_NAME: Final = "backup.lock"
 """Locked during the backup. It also identifies a directory that a backup created."""
 
-FORMAT: Final = 1
-
 _PARTIAL = ".partial"
 _REPLACED = ".replaced"
-_MAX_MANIFEST_BYTES = 64 * 1024 * 1024
 
 
 class Destination:
@@ -83,7 +80,7 @@ class Destination:
         """
         disk, target, previous = self._disk, self._target, self._target + _REPLACED
         if manifest is not None:
-            write_manifest(disk, self.path, {"format": FORMAT, **manifest})
+            write_manifest(disk, self.path, manifest)
         is_replaced = disk.exists(target)
         if is_replaced:
             disk.rename(target, previous)
@@ -200,43 +197,3 @@ def _remove(disk: Disk, path: str) -> None:
         disk.remove(path)
     else:
         disk.remove_directory(path)
-
-
-def read_manifest(disk: Disk, directory: str) -> dict[str, Any]:
-    """The manifest of the backup in ``directory``.
-
-    Raises:
-        UnusableDirectory: it is not a backup, it is damaged, or a later release created it.
-    """
-    path = f"{directory}/{MANIFEST_NAME}"
-    try:
-        file = disk.open_readonly(path)
-        try:
-            manifest = json.loads(file.read_at(0, _MAX_MANIFEST_BYTES))
-        finally:
-            file.close()
-    except OSError as error:
-        raise UnusableDirectory(
-            f"{directory} is not a backup ({MANIFEST_NAME}: {error.strerror or error}): choose a "
-            "directory that `quorumlog backup` created"
-        ) from error
-    except ValueError as error:
-        raise UnusableDirectory(f"{path} is damaged ({error}): use another backup") from error
-    if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
-        raise UnusableDirectory(
-            f"{path} was written by another release of quorumlog: use that release"
-        )
-    return manifest
-
-
-def write_manifest(disk: Disk, directory: str, manifest: Mapping[str, Any]) -> None:
-    """Write the manifest of the backup in ``directory``, durably."""
-    file = disk.open(f"{directory}/{MANIFEST_NAME}", create=True)
-    try:
-        raw = json.dumps(manifest, indent=2).encode()
-        file.write_at(0, [raw])
-        file.truncate(len(raw))
-        file.sync()
-    finally:
-        file.close()
-    disk.sync_directory(directory)

@@ -1,6 +1,6 @@
 """Backs up and restores one log, for ``quorumlog.backup`` and ``quorumlog.restore``.
 
-A backup is a copy of the log's directory with a *manifest*, which says what was copied and when.
+A backup is a copy of the log's directory with a manifest (``manifest.py``).
 Both directions take the same steps: ``LogCopy`` fills a temporary directory, and ``Destination``
 gives it the name of the target when it is complete.
 
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.quoting import command_line
 from quorumlog.errors import IncompleteLog, UnusableDirectory
-from quorumlog.log.backup.destination import Destination, read_manifest
+from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.left_out import (
     USE_ANOTHER_BACKUP,
     LeftOut,
@@ -24,12 +24,14 @@ from quorumlog.log.backup.left_out import (
     lost_from_backup,
 )
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.backup.manifest import CopyEntry, read_manifest
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.cleaning.record_ages import mark_restored
 from quorumlog.log.journal.beside_node import place_of
 from quorumlog.log.ownership import is_member
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.replica.reader import LogEnd, ReplicaReader
+from quorumlog.types import Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -78,7 +80,7 @@ def back_up_log(
         if is_member(disk, source):
             copied = with_commit_floor(copy, copied, reader, destination.path)
         if before:
-            described, time_ms = before["log"], before["created_ms"]
+            described, time_ms = CopyEntry.decode(before["log"]), before["created_ms"]
             loss = find_loss(disk, target, described, source, destination.path, copied, time_ms)
             if loss:
                 raise UnusableDirectory(refusal(disk, source, target, loss))
@@ -87,7 +89,7 @@ def back_up_log(
             "kind": KIND,
             "source": source,
             "created_ms": clock.wall_ms(),
-            "log": describe(copied, repairs_in(disk, source)),
+            "log": CopyEntry.of(copied, repairs_in(disk, source)).encode(),
         }
         if left_out:
             # The copy cannot tell that without its keys, and has no state snapshots.
@@ -121,15 +123,14 @@ def restore_log(
         raise UnusableDirectory(f"{backup} is a backup of a {manifest.get('kind')}, not of a log")
     with Destination(disk, target, [backup], replaces=False) as destination:
         copied = LogCopy(disk, backup, destination.path).run()
-        check_is_whole(backup, copied, manifest["log"]["last_index"])
-        copied = replace(copied, committed_offset=manifest["log"].get("committed_offset"))
-        described = manifest["log"]
+        described = CopyEntry.decode(manifest["log"])
+        check_is_whole(backup, copied, described.last_index)
+        if described.committed_offset is not None:
+            copied = replace(copied, committed_offset=Offset(described.committed_offset))
         # A program may have written to the backup, and then have deleted records on purpose.
-        if copied.last_index <= described["last_index"]:
-            backed_up = range(described["start_offset"], described["end_offset"])
-            lost = lost_from_backup(
-                backup, backed_up, range(copied.start_offset, copied.end_offset)
-            )
+        if copied.last_index <= described.last_index:
+            found = range(copied.start_offset, copied.end_offset)
+            lost = lost_from_backup(backup, described.offsets, found)
             check_accepted(lost, USE_ANOTHER_BACKUP, allow_missing=allow_missing)
             copied = replace(copied, left_out=tuple(lost))
         if complete is not None:
@@ -158,21 +159,6 @@ def with_commit_floor(
     return replace(copied, committed_offset=committed.end_offset)
 
 
-def describe(copied: CopiedLog, repairs: Sequence[str] = ()) -> dict[str, Any]:
-    """The entry of a log in a manifest. ``repairs`` are the folders that they have left in it."""
-    described: dict[str, Any] = {
-        "start_offset": copied.start_offset,
-        "end_offset": copied.end_offset,
-        "last_index": copied.last_index,
-        "last_term": copied.last_term,
-        "segments": copied.segments,
-        "repairs": list(repairs),
-    }
-    if copied.committed_offset is not None:
-        described["committed_offset"] = copied.committed_offset
-    return described
-
-
 def check_is_whole(backup: str, found: CopiedLog, last_index: int) -> None:
     """Raise IncompleteLog if the log in ``backup`` ends before the manifest's ``last_index``."""
     if found.last_index < last_index:
@@ -198,4 +184,4 @@ def _check_replaceable(disk: Disk, target: str, manifest: dict[str, Any], source
             f"{target} is a backup of {manifest.get('source')}, not of {source}: choose another "
             "directory"
         )
-    check_unchanged(disk, target, manifest["log"])
+    check_unchanged(disk, target, CopyEntry.decode(manifest["log"]))

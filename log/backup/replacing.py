@@ -5,31 +5,30 @@ emptied, replaced by an older or another directory, or repaired with gaps lacks 
 earlier backup may be the last copy.
 """
 
-from collections.abc import Mapping
 from contextlib import suppress
 from itertools import count
-from typing import Any
 
 from quorumlog._base.ports import Disk
 from quorumlog._base.quoting import command_line
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.log.backup.manifest import CopyEntry
 from quorumlog.log.format.batch import TRANSACTIONAL, BatchHeader, Kind
 from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, quarantine_name
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import stored_end, stored_headers
 
 
-def check_unchanged(disk: Disk, directory: str, described: Mapping[str, Any]) -> None:
+def check_unchanged(disk: Disk, directory: str, described: CopyEntry) -> None:
     """Raise UnusableDirectory if the copy of a log was written to after the backup. A copy that has
     lost files is no obstacle: the new backup copies them again."""
     try:
         stored = stored_end(disk, directory)
     except (Corrupt, FileNotFoundError):
         return
-    if stored is None or stored.mark.index < described["last_index"]:
+    if stored is None or stored.mark.index < described.last_index:
         return
-    if stored.mark.index > described["last_index"] or not stored.mark.is_closed:
+    if stored.mark.index > described.last_index or not stored.mark.is_closed:
         raise UnusableDirectory(
             f"{directory} was written to since it was backed up, and these changes would be "
             "lost: choose a new directory"
@@ -47,7 +46,7 @@ def repairs_in(disk: Disk, directory: str) -> list[str]:
 def find_loss(
     disk: Disk,
     earlier: str,
-    described: Mapping[str, Any],
+    described: CopyEntry,
     source: str,
     copy: str,
     copied: CopiedLog,
@@ -60,25 +59,27 @@ def find_loss(
         copy, copied: the directory and the description of the new copy of ``source``.
         earlier_ms: the time of the earlier backup.
     """
-    index: int = described["last_index"]
-    if ReplicaReader(disk, source).saved_term() > described["last_term"]:
+    index = described.last_index
+    if ReplicaReader(disk, source).saved_term() > described.last_term:
         # The leader of a later term may have replaced the batches that were not committed.
         index = min(index, _commit_floor(disk, earlier))
     if copied.last_index < index:
         return (
             f"it ends with batch {copied.last_index} at offset {copied.end_offset}, and the backup "
-            f"with batch {described['last_index']} at offset {described['end_offset']}"
+            f"with batch {described.last_index} at offset {described.end_offset}"
         )
     # Retention moves the start in the mark before it removes a segment.
-    start_offset = max(described["start_offset"], _start_offset(disk, source, copied))
+    start_offset = max(described.start_offset, _start_offset(disk, source, copied))
     if start_offset < copied.start_offset:
         return f"the segments with the offsets [{start_offset}, {copied.start_offset}) are missing"
     old, new = _header_at(disk, earlier, index), _header_at(disk, copy, index)
     if old is not None and new is not None and not _is_same(old, new):
         return f"it has other records than the backup before offset {old.next_offset}"
     repairs = repairs_in(disk, source)
-    # Manifests before release 0.5 have no list, but the name of a repair has its time.
-    known = described.get("repairs", [it for it in repairs if it < quarantine_name(earlier_ms)])
+    known = described.repairs
+    if known is None:
+        # The name of a repair has its time.
+        known = [each for each in repairs if each < quarantine_name(earlier_ms)]
     if not set(repairs) <= set(known):
         return _find_gap(disk, earlier, copy, copied)
     return ""

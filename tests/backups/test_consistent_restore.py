@@ -19,6 +19,7 @@ from quorumlog import AsyncClient
 from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from quorumlog.backups import RestoredNode, back_up_node, restore_node
 from quorumlog.backups.copying import copy_node
+from quorumlog.backups.manifest import NodeManifest
 from quorumlog.backups.selection import Backups
 from quorumlog.errors import UnusableDirectory
 from quorumlog.replication.commit_publisher import CommitPublisher
@@ -278,6 +279,13 @@ def test_an_older_partition_that_its_node_lacks_is_missing(backups: Path, tmp_pa
         restore_node([late], tmp_path / "new")
 
 
+def test_a_manifest_without_a_required_field_is_damaged(backups: Path, tmp_path: Path) -> None:
+    late = Path(shutil.copytree(backups / "late", tmp_path / "late"))
+    edit_manifest(late, lambda each: each["logs"]["0"].pop("last_index"))
+    with pytest.raises(UnusableDirectory, match=r"backup\.json is damaged.*last_index"):
+        restore_node([late], tmp_path / "new")
+
+
 def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Path) -> None:
     for node, end in zip("abc", (5, 9, 7), strict=True):
         (tmp_path / node).mkdir()
@@ -288,7 +296,8 @@ def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Pat
     partition = PartitionInfo(0, 1, ("a", "b", "c"))
     for nodes, end in (("abc", 7), ("ab", 9)):
         paths = [str(tmp_path / node) for node in nodes]
-        assert Backups(SystemDisk(), paths).majority_end(partition) == end
+        manifests = {path: NodeManifest.read(SystemDisk(), path) for path in paths}
+        assert Backups(manifests).majority_end(partition) == end
 
 
 @pytest.mark.long

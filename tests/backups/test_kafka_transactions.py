@@ -20,7 +20,7 @@ from quorumlog.backups.copying import copy_node
 from quorumlog.backups.recovery import Recovery
 from quorumlog.backups.restore import restore
 from quorumlog.errors import Unavailable
-from quorumlog.log.backup.destination import read_manifest, write_manifest
+from quorumlog.log.backup.manifest import read_manifest, write_manifest
 from quorumlog.log.format.batch import TRANSACTIONAL, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS

@@ -1,9 +1,9 @@
-"""Reads what the backup of a node contains: its manifest, its metadata and its snapshots.
+"""Reads what the backup of a node contains: its metadata and its snapshots.
 
 Backups, restores and recoveries share these functions, all of which block. Such a backup looks like
 the data directory of a node::
 
-    the manifest           a JSON file: the node, the times, and where each log ends
+    backup.json            the node, the times, and where each log ends (``manifest.py``)
     groups/0/              the log of the cluster's metadata
     groups/NUMBER/         the log of the partition with this Raft group
     workers/NUMBER/        the same again for each further worker of the node
@@ -11,16 +11,11 @@ the data directory of a node::
 Beside each log are snapshots of its state machine, which this module calls *states*.
 """
 
-from collections.abc import Mapping
 from contextlib import closing, suppress
-from typing import Any, Final
+from typing import Final
 
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.durable_files import read_file
-from quorumlog.errors import (
-    UnusableDirectory,
-)
-from quorumlog.log.backup.destination import read_manifest
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind
@@ -32,39 +27,12 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     snapshot_index_of,
 )
-from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.state import MetadataState
-from quorumlog.server.node.workers.directories import directory_of
 from quorumlog.types import METADATA_GROUP, Offset
 
-KIND: Final = "node"
-"""The value of ``kind`` in the manifest of a node's backup."""
 SCRATCH: Final = "metadata"
 """The name of the temporary folder for :func:`read_metadata`."""
-
-
-def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
-    """Read the manifest of the backup of a node. Raises UnusableDirectory if it is not one."""
-    manifest = read_manifest(disk, backup)
-    if manifest.get("kind") != KIND:
-        raise UnusableDirectory(f"{backup} is not the backup of a node")
-    return manifest
-
-
-def had_bucket(manifest: Mapping[str, Any]) -> bool:
-    """Whether the node may have used object storage. Release 0.3 did not record that."""
-    is_of_0_3 = release_of(manifest.get("release", "")) == LEVEL_0_3
-    return bool(manifest.get("has_used_object_storage", is_of_0_3))
-
-
-def with_workers(disk: Disk, backup: str) -> list[str]:
-    """Return the path ``backup``, and the paths of the backups of further workers in it. Raises as
-    :func:`manifest_of`.
-    """
-    further = manifest_of(disk, backup).get("workers", ())
-    return [directory_of(backup, number) for number in (0, *further)]
 
 
 def read_metadata(

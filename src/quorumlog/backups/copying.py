@@ -18,9 +18,6 @@ each *further* worker, which is any but number 0, is in ``workers/<number>``, as
 A backup is compared with what the node should have (:mod:`.node_files`), and names the partitions
 that it is missing. It replaces an earlier backup only if no record is lost by that: each earlier
 copy has to be contained in a new one, unless its partition was deleted or has left the node.
-
-The *manifest* describes a backup. Its ``point_ms`` is the start of the last pass, and the
-``point_index`` of a log is the last batch that was copied before that pass.
 """
 
 import time
@@ -34,7 +31,8 @@ from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.quoting import command_line
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
+from quorumlog.backups.contents import SCRATCH, copy_states, names_in
+from quorumlog.backups.manifest import KIND, NodeManifest
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.subject_key_files import omitted_key_files
 from quorumlog.backups.uploads import find_uploads
@@ -45,15 +43,11 @@ from quorumlog.errors import (
     KeyMissing,
     UnusableDirectory,
 )
-from quorumlog.log.backup.destination import (
-    FORMAT,
-    Destination,
-    read_manifest,
-    write_manifest,
-)
+from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.left_out import USE_CLUSTER_BACKUP, LeftOut, incomplete, warn_of
-from quorumlog.log.backup.log_backup import copy_log, describe, with_commit_floor
+from quorumlog.log.backup.log_backup import copy_log, with_commit_floor
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.backup.manifest import CopyEntry, write_manifest
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.config import LogConfig
 from quorumlog.log.replica.journal_reading import JournalReading
@@ -179,14 +173,15 @@ def copy_node(
         missing = _find_missing(workers)
         if missing:
             # Without them in `skipped`, a restore would take the partitions for new and empty.
-            first |= {"missing": missing, "skipped": sorted({*first["skipped"], *missing})}
+            skipped = sorted({*workers[0].skipped, *missing})
+            first = replace(first, missing=missing, skipped=skipped)
         if destination.manifest:
-            _check_loses_nothing(disk, source, target, destination.manifest, workers)
+            earlier = NodeManifest.decode(destination.manifest, target)
+            _check_loses_nothing(disk, source, target, earlier, workers)
         if further:
-            first["workers"] = list(workers)[1:]
-            for number, manifest in zip(first["workers"], further, strict=True):
-                path = directory_of(destination.path, number)
-                write_manifest(disk, path, {"format": FORMAT, **manifest})
+            first = replace(first, workers=list(workers)[1:])
+            for number, manifest in zip(first.workers, further, strict=True):
+                write_manifest(disk, directory_of(destination.path, number), manifest.encode())
             disk.sync_directory(f"{destination.path}/{WORKERS}")
         uploaded = (each for copies in workers.values() for each in copies.left_out(clock))
         # Two workers have a partition while it moves between them, so a range may come twice.
@@ -198,7 +193,7 @@ def copy_node(
         warn_of(left_out)
         if names:
             _log.warning("partitions_left_out", partitions=", ".join(names))
-        destination.finish(first)
+        destination.finish(first.encode())
         logs = [each for copies in workers.values() for each in copies.logs.items()]
         copied_groups = {group for group, _ in logs}
         return NodeBackup(
@@ -215,11 +210,11 @@ def copy_node(
 
 def _copy_in_passes(
     workers: Mapping[int, "_Copies"], clock: Clock, sleep: Callable[[float], None]
-) -> list[dict[str, Any]]:
+) -> list[NodeManifest]:
     """Copy all logs in at least two passes, and return the manifest for each worker."""
-    times = {"started_ms": clock.wall_ms()}
+    started_ms = clock.wall_ms()
     for passes_made in range(MAX_PASSES):
-        times["point_ms"] = clock.wall_ms()
+        point_ms = clock.wall_ms()
         # This takes as long in each pass, so it does not count for the length of one.
         journals = _read_journals(workers, sleep)
         begin_s = clock.monotonic_s()
@@ -231,9 +226,12 @@ def _copy_in_passes(
             break
     for copies in workers.values():
         copies.finish()
-    times["created_ms"] = clock.wall_ms()
+    created_ms = clock.wall_ms()
     return [
-        copies.manifest(before_pass[number], clock) | times for number, copies in workers.items()
+        copies.manifest(
+            before_pass[number], started_ms=started_ms, point_ms=point_ms, created_ms=created_ms
+        )
+        for number, copies in workers.items()
     ]
 
 
@@ -264,19 +262,19 @@ def _check_loses_nothing(
     disk: Disk,
     source: str,
     target: str,
-    manifest: Mapping[str, Any],
+    manifest: NodeManifest,
     workers: Mapping[int, "_Copies"],
 ) -> None:
     """Raise UnusableDirectory if the earlier backup in ``target`` has records that the new copies
     lack, and that the node should still have."""
     losses: list[str] = []
     partition = ""
-    for number in (0, *manifest.get("workers", ())):
+    for number in (0, *manifest.workers):
         earlier = directory_of(target, number)
         if not disk.exists(f"{earlier}/{MANIFEST_NAME}"):
             continue
-        before = read_manifest(disk, earlier)
-        names = {group: name for name, group in before.get("partitions", {}).items()}
+        before = NodeManifest.read(disk, earlier)
+        names = before.names()
         for group, loss in _losses_in(earlier, before, workers):
             name = names.get(group) or name_of(group, workers[0].copy.assignments)
             losses.append(f"{name} ({loss})")
@@ -289,18 +287,17 @@ def _check_loses_nothing(
 
 
 def _losses_in(
-    earlier: str, manifest: Mapping[str, Any], workers: Mapping[int, "_Copies"]
+    earlier: str, manifest: NodeManifest, workers: Mapping[int, "_Copies"]
 ) -> Iterator[tuple[RaftGroupId, str]]:
     """The logs in the earlier backup of one worker that no new copy contains, with the reasons."""
-    node_id = manifest["node_id"]
+    node_id = NodeId(manifest.node_id)
     same = next((copies for copies in workers.values() if copies.node_id == node_id), None)
-    for name, described in manifest["logs"].items():
-        group = RaftGroupId(int(name))
+    for group, described in manifest.logs.items():
         if group == METADATA_GROUP:
             holders = [] if same is None else [same]
         else:
             holders = [copies for copies in workers.values() if group in copies.logs]
-        path, time_ms = f"{earlier}/{GROUPS_NAME}/{name}", manifest["created_ms"]
+        path, time_ms = f"{earlier}/{GROUPS_NAME}/{group}", manifest.created_ms
         reasons = [it.find_loss(group, path, described, time_ms) for it in holders]
         if not all(reasons) or (group == METADATA_GROUP and same is None):
             continue
@@ -403,14 +400,14 @@ class _Copies:
         self._source = f"{source}/{GROUPS_NAME}"
         self._target = f"{target}/{GROUPS_NAME}"
         self._previous = f"{previous}/{GROUPS_NAME}"
-        self._previous_logs: Mapping[str, Any] = {}
+        self._previous_logs: Mapping[RaftGroupId, CopyEntry] = {}
         if disk.exists(f"{previous}/{MANIFEST_NAME}"):
-            before = read_manifest(disk, previous)
+            before = NodeManifest.read(disk, previous)
             # The number of a worker that was removed may be that of a new one.
-            if before["node_id"] == self._identity.node_id:
-                self._previous_logs = before["logs"]
-        for name, described in self._previous_logs.items():
-            check_unchanged(disk, f"{self._previous}/{name}", described)
+            if before.node_id == self._identity.node_id:
+                self._previous_logs = before.logs
+        for group, described in self._previous_logs.items():
+            check_unchanged(disk, f"{self._previous}/{group}", described)
         self._copies: dict[RaftGroupId, LogCopy] = {}
         self._keys = keys
         disk.make_directory(self._target)
@@ -468,7 +465,7 @@ class _Copies:
         return is_forgotten and self.copy.assignments is None
 
     def find_loss(
-        self, group: RaftGroupId, earlier: str, described: Mapping[str, Any], time_ms: int
+        self, group: RaftGroupId, earlier: str, described: CopyEntry, time_ms: int
     ) -> str:
         """Say what the ``earlier`` copy of ``group`` has and this one lacks. Empty: nothing."""
         source, copy = self.node.path_of(group), self.copy.path_of(group)
@@ -498,7 +495,14 @@ class _Copies:
             for each in by_group.get(RaftGroupId(group), ())
         ]
 
-    def manifest(self, earlier: Mapping[RaftGroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
+    def manifest(
+        self,
+        earlier: Mapping[RaftGroupId, CopiedLog],
+        *,
+        started_ms: int,
+        point_ms: int,
+        created_ms: int,
+    ) -> NodeManifest:
         """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
         source, target = self._directories
         if METADATA_GROUP not in self.logs:
@@ -509,21 +513,24 @@ class _Copies:
                 f"`{verify}` finds"
             )
         self._disk.sync_directory(self._target)
-        return {
-            "kind": KIND,
-            "source": source,
-            "node_id": self._identity.node_id,
-            "cluster_id": self._identity.cluster_id,
-            "release": quorumlog.__version__,
-            "partitions": _names_in(self._disk, target, clock),
-            "has_used_object_storage": self._had_bucket,
-            "skipped": sorted(self.skipped),
-            "logs": {
-                str(group): describe(copied, repairs_in(self._disk, self.node.path_of(group)))
-                | {"point_index": earlier[group].last_index if group in earlier else 0}
-                for group, copied in sorted(self.logs.items())
-            },
-        }
+        logs = {}
+        for group, copied in self.logs.items():
+            repairs = repairs_in(self._disk, self.node.path_of(group))
+            point_index = earlier[group].last_index if group in earlier else 0
+            logs[group] = CopyEntry.of(copied, repairs, point_index)
+        return NodeManifest(
+            cluster_id=self._identity.cluster_id,
+            node_id=self._identity.node_id,
+            source=source,
+            release=quorumlog.__version__,
+            started_ms=started_ms,
+            point_ms=point_ms,
+            created_ms=created_ms,
+            logs=logs,
+            partitions=_names_in(self._disk, target, self._clock),
+            skipped=sorted(self.skipped),
+            had_bucket=self._had_bucket,
+        )
 
     def _update(self, group: RaftGroupId) -> None:
         """Bring the copy of one replica up to date, or drop it if the replica has gone meanwhile.
@@ -570,7 +577,7 @@ class _Copies:
         disk = self._disk
         reader = ReplicaReader(disk, source, self._journal)
         if group not in self._copies:
-            previous = f"{self._previous}/{group}" if str(group) in self._previous_logs else ""
+            previous = f"{self._previous}/{group}" if group in self._previous_logs else ""
             disk.make_directory(target)
             self._copies[group] = LogCopy(disk, source, target, previous)
             reader.check_segments(self._clock)

@@ -6,7 +6,7 @@ the operator names the bucket, it writes a new log instead: first the records fr
 then those of the backup.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from typing import Final
@@ -14,7 +14,8 @@ from typing import Final
 from quorumlog._base import lazy
 from quorumlog._base.ports import Disk
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_workers
+from quorumlog.backups.contents import SCRATCH, names_in
+from quorumlog.backups.manifest import NodeManifest, manifests_in
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
 from quorumlog.backups.selection import Backups, Copy
@@ -74,12 +75,12 @@ def restore_partition(
     disk = SystemDisk()
     path, directory = real_path("backup", backup), real_path("target", target)
     check_restorable(disk, path, directory, BackupKind.NODE)
-    workers = with_workers(disk, path)
+    workers = manifests_in(disk, path)
     ring = key_files(keys)
     bucket = OldBucket(object_storage, ring) if object_storage else None
     with (
         typed_errors(directory),
-        Destination(disk, directory, workers, replaces=False) as destination,
+        Destination(disk, directory, list(workers), replaces=False) as destination,
     ):
         source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
         if ring is not None:
@@ -112,22 +113,26 @@ def restore_partition(
 
 
 def _find_copy(
-    disk: Disk, workers: Sequence[str], partition: str, ring: KeyFiles | None, scratch: str
+    disk: Disk,
+    workers: Mapping[str, NodeManifest],
+    partition: str,
+    ring: KeyFiles | None,
+    scratch: str,
 ) -> Copy:
     """The newest copy of ``partition`` in the backups of the ``workers`` of one node."""
     names: dict[str, int] = {}
-    for worker in workers:
-        names |= manifest_of(disk, worker).get("partitions", {})
+    for worker, manifest in workers.items():
+        names |= manifest.partitions
         if ring is not None:
             # The manifest of an encrypted node has no names, so they are read from its metadata.
             check_keys(disk, f"{worker}/{GROUPS_NAME}/{METADATA_GROUP}", ring)
             names |= names_in(disk, worker, scratch, LogConfig(keys=ring), SystemClock())
-    newest = Backups(disk, workers).newest
-    copies = {str(group): copy for group, copy in newest.items() if group != METADATA_GROUP}
+    backups = Backups(workers)
+    copies = {str(group): copy for group, copy in backups.newest.items() if group != METADATA_GROUP}
     newest_copy = copies.get(str(names.get(partition, partition)))
     if newest_copy is None:
         known = ", ".join(names) or "none by name: if the node is encrypted, add --keys"
-        raise NotFound(f"{workers[0]} has no partition {partition!r}; it has {known}")
+        raise NotFound(f"{backups.paths[0]} has no partition {partition!r}; it has {known}")
     return newest_copy
 
 

@@ -34,12 +34,14 @@ from quorumlog.backups.contents import read_metadata
 from quorumlog.backups.copying import identity_in, is_node, joined_workers_in
 from quorumlog.backups.losses import partial_note
 from quorumlog.backups.lost_nodes import check_lost
+from quorumlog.backups.manifest import NodeManifest
 from quorumlog.backups.restore import RestoredNode, restore_survivor
 from quorumlog.backups.selection import Backups
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.backup.manifest import CopyEntry
 from quorumlog.log.config import LogConfig
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.journal.reading import read_journal
@@ -108,8 +110,8 @@ class _Worker(NamedTuple):
 
 
 class _End(NamedTuple):
-    """Where a log of the survivor ends, with the keys of a backup's manifest. Two of them compare
-    as Raft compares logs, because the term and the index are the first fields.
+    """Where a log of the survivor ends. Two of them compare as Raft compares logs, because the term
+    and the index are the first fields.
     """
 
     last_term: int
@@ -117,6 +119,15 @@ class _End(NamedTuple):
     start_offset: int
     end_offset: int
     time_ms: int
+
+    @property
+    def entry(self) -> CopyEntry:
+        return CopyEntry(
+            last_term=self.last_term,
+            last_index=self.last_index,
+            start_offset=self.start_offset,
+            end_offset=self.end_offset,
+        )
 
 
 def recover_node(
@@ -357,18 +368,18 @@ class Recovery:
         last_write_ms = max(end.time_ms for logs in ends.values() for end in logs.values())
         # The restore takes each worker's directory for a backup with this manifest.
         manifests = {
-            worker.path: {
-                "node_id": worker.node_id,
-                "cluster_id": old.cluster_id,
-                "started_ms": last_write_ms,
-                "created_ms": last_write_ms,
-                "is_final": True,  # these replicas never get another batch
-                "has_used_object_storage": has_used_bucket(disk, worker.path),
-                "logs": {str(group): end._asdict() for group, end in logs.items()},
-            }
+            worker.path: NodeManifest(
+                node_id=worker.node_id,
+                cluster_id=old.cluster_id,
+                started_ms=last_write_ms,
+                created_ms=last_write_ms,
+                is_final=True,
+                had_bucket=has_used_bucket(disk, worker.path),
+                logs={group: end.entry for group, end in logs.items()},
+            )
             for worker, logs in ends.items()
         }
-        survivor = Backups(disk, list(manifests), lambda _, path: manifests[path])
+        survivor = Backups(manifests)
         lost = [each.node_id for each in others]
         result = restore_survivor(
             disk, survivor, self._scratch, self._clock, self._key_file, lost, self._object_storage

@@ -24,7 +24,6 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import chain
-from typing import Any
 
 from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
@@ -37,10 +36,10 @@ from quorumlog.backups.contents import (
     copy_states,
     read_metadata,
     remove_states_after,
-    with_workers,
 )
 from quorumlog.backups.expiry import NO_RECORDS, Expiry, expiry_of, oldest_in_files, without_limits
 from quorumlog.backups.losses import find_losses
+from quorumlog.backups.manifest import NodeManifest, manifests_in
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.node_files import NodeFiles
 from quorumlog.backups.repair import Repair
@@ -57,6 +56,7 @@ from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut, incomplete, warn_of
 from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import LogCopy
+from quorumlog.log.backup.manifest import CopyEntry
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
@@ -187,17 +187,20 @@ def restore(
     """Implement :func:`restore_node` with the given disk and clock."""
     origin = origin_of_backup(disk, backups[0])
     if origin is None:
-        copies = Backups(disk, [path for each in backups for path in with_workers(disk, each)])
+        manifests: dict[str, NodeManifest] = {}
+        for backup in backups:
+            manifests |= manifests_in(disk, backup)
+        copies = Backups(manifests)
     else:
         manifest = _manifest_of_directory(NodeFiles(disk, backups[0], clock, keys), disk, origin)
-        copies = Backups(disk, backups, lambda *_: manifest)
+        copies = Backups({backups[0]: manifest})
         keep_all = True  # ``client.backup`` has made the logs agree
     return _Restore(disk, clock, copies, keys, allow_missing=allow_missing, origin=origin).run(
         data_dir, object_storage, keep_all=keep_all, keep_expired=keep_expired
     )
 
 
-def _manifest_of_directory(files: NodeFiles, disk: Disk, origin: RestoreInfo) -> dict[str, Any]:
+def _manifest_of_directory(files: NodeFiles, disk: Disk, origin: RestoreInfo) -> NodeManifest:
     """Describe a copy of ``client.backup`` as if it were the backup of its node."""
     identity = IdentityFile(disk, files.path).read()
     ends = {
@@ -205,19 +208,18 @@ def _manifest_of_directory(files: NodeFiles, disk: Disk, origin: RestoreInfo) ->
         for group in groups_in(disk, files.groups)
         if (end := stored_end(disk, files.path_of(group))) is not None
     }
-    return {
-        "node_id": identity.node_id,
-        "cluster_id": identity.cluster_id,
-        "started_ms": origin.restore_ms,
-        "created_ms": origin.restore_ms,
-        "is_final": True,
-        "skipped": sorted(files.listed - ends.keys()),
+    return NodeManifest(
+        node_id=identity.node_id,
+        cluster_id=identity.cluster_id,
+        started_ms=origin.restore_ms,
+        created_ms=origin.restore_ms,
+        is_final=True,
+        skipped=sorted(files.listed - ends.keys()),
         # Terms only serve to choose among several copies.
-        "logs": {
-            str(group): {"last_term": 0, "last_index": end.mark.index}
-            for group, end in ends.items()
+        logs={
+            group: CopyEntry(last_term=0, last_index=end.mark.index) for group, end in ends.items()
         },
-    }
+    )
 
 
 def restore_survivor(

@@ -4,28 +4,20 @@ A restore gets the backups of several nodes. Each has copies of only that node's
 follower may have been behind. So :class:`Backups` takes the newest copy of each Raft group. It
 reads no log.
 
-docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
-
-A *manifest* is the JSON file in which the backup of a node describes its copies. A *move* is a
-reassignment of a partition to other nodes. ``recovery.py`` uses this module too, with manifests
-that it makes from the directories of the surviving node.
+A *move* is a reassignment of a partition to other nodes.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple
 
-from quorumlog._base.ports import Disk
-from quorumlog.backups.contents import had_bucket, manifest_of
+from quorumlog.backups.manifest import NodeManifest
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut, lost_from_backup
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.server.metadata.model import PartitionInfo
 from quorumlog.server.metadata.state import MetadataState
-from quorumlog.types import METADATA_GROUP, RaftGroupId
-
-_UNKNOWN_DURATION_MS: Final = 3_600_000
-"""How long a backup is assumed to have taken if its manifest has only its end."""
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _NO_LIMIT: Final = 1 << 64
 """Above all offsets and numbers of Raft groups. It is used where a manifest does not tell."""
@@ -77,60 +69,46 @@ class Backups:
     """The Raft groups whose copies may be much older than their backup. A restore does not shorten
     other logs to agree with them."""
 
-    def __init__(
-        self,
-        disk: Disk,
-        paths: Sequence[str],
-        read_manifest: Callable[[Disk, str], Mapping[str, Any]] = manifest_of,
-    ) -> None:
-        """Raises UnusableDirectory."""
-        self.paths = paths
-        manifests = self._manifests = {path: read_manifest(disk, path) for path in paths}
-        clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
+    def __init__(self, manifests: Mapping[str, NodeManifest]) -> None:
+        """``manifests`` are by the directories of the backups. Raises UnusableDirectory."""
+        self.paths = list(manifests)
+        self._manifests = manifests
+        clusters = {manifest.cluster_id: path for path, manifest in manifests.items()}
         if len(clusters) > 1:
             raise UnusableDirectory(
                 f"{', '.join(clusters.values())} are backups of different clusters: restore the "
                 "backups of one cluster"
             )
-        by_time = sorted(manifests, key=lambda path: manifests[path]["created_ms"])
-        self._by_node: dict[str, Mapping[str, Any]] = {
-            manifests[path]["node_id"]: manifests[path] for path in by_time
-        }
+        by_time = sorted(manifests, key=lambda path: manifests[path].created_ms)
+        self._by_node = {manifests[path].node_id: manifests[path] for path in by_time}
         """The newest manifest of each node."""
         first, last = by_time[0], by_time[-1]
-        self.cluster_id: str = manifests[first]["cluster_id"]
-        minutes = (manifests[last]["created_ms"] - manifests[first]["created_ms"]) // 60_000
+        self.cluster_id = manifests[first].cluster_id
+        minutes = (manifests[last].created_ms - manifests[first].created_ms) // 60_000
         self.gap = f"{first} is {minutes:,} min older than {last}" if minutes else ""
-        self.started_ms: int = min(
-            each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
-            for each in self._by_node.values()
-        )
-        # `skipped` has the Raft groups that the node had and the backup has not copied.
+        self.started_ms = min(each.started_ms for each in self._by_node.values())
         self._next_groups = {
-            node: max(*map(int, each["logs"]), *each["skipped"], 0) + 1
+            node: max([*each.logs, *each.skipped], default=0) + 1
             for node, each in self._by_node.items()
-            if "skipped" in each
+            if each.skipped is not None
         }
-        """For each node, the number above all Raft groups that it had at its backup. A node creates
-        them in the order of their numbers, so any higher one is newer than the backup.
-
-        Manifests without ``skipped`` are of earlier releases, which copy the metadata first. A
-        partition that such a backup lacks may have been deleted, so their nodes are not here."""
+        """For each node, the number above all Raft groups that it had at its backup, if that is
+        known. A node creates them in the order of their numbers, so any higher one is newer than
+        the backup."""
         self.newest: dict[RaftGroupId, Copy] = {}
         for path, manifest in manifests.items():
-            for name, log in manifest["logs"].items():
+            for group, log in manifest.logs.items():
                 copy = Copy(
-                    last_term=log["last_term"],
-                    last_index=log["last_index"],
-                    point_ms=manifest.get("point_ms", 0),
-                    created_ms=manifest["created_ms"],
-                    point_index=log.get("point_index", log["last_index"]),
-                    path=f"{path}/{GROUPS_NAME}/{name}",
-                    start_offset=log.get("start_offset", 0),
-                    had_bucket=had_bucket(manifest),
-                    end_offset=log.get("end_offset", 0),
+                    last_term=log.last_term,
+                    last_index=log.last_index,
+                    point_ms=manifest.point_ms,
+                    created_ms=manifest.created_ms,
+                    point_index=log.last_index if log.point_index is None else log.point_index,
+                    path=f"{path}/{GROUPS_NAME}/{group}",
+                    start_offset=log.offsets.start,
+                    had_bucket=manifest.had_bucket,
+                    end_offset=log.offsets.stop,
                 )
-                group = RaftGroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)
 
     def created_ms(self, groups: Iterable[RaftGroupId]) -> int:
@@ -168,13 +146,13 @@ class Backups:
         if not partition.pending_replicas and not is_older_than_move:
             return False
         for path, manifest in self._manifests.items():
-            if str(partition.group) not in manifest["logs"]:
+            if partition.group not in manifest.logs:
                 continue
             # The move may have ended between this backup and the newest one.
             then: PartitionInfo | None = partition
-            if str(METADATA_GROUP) in manifest["logs"]:
+            if METADATA_GROUP in manifest.logs:
                 then = metadata_in(f"{path}/{GROUPS_NAME}/{METADATA_GROUP}").group(partition.group)
-            if then is None or manifest["node_id"] in then.replicas:
+            if then is None or manifest.node_id in then.replicas:
                 return False
         return True
 
@@ -189,12 +167,13 @@ class Backups:
         """
         if partition.pending_replicas:
             return _NO_LIMIT
-        logs = (self._by_node.get(node, {}).get("logs", {}) for node in partition.replicas)
-        ends: list[int] = sorted(
-            each.get(str(partition.group), {}).get("end_offset", _NO_LIMIT) for each in logs
-        )
+        ends = []
+        for node in partition.replicas:
+            manifest = self._by_node.get(node)
+            log = None if manifest is None else manifest.logs.get(partition.group)
+            ends.append(_NO_LIMIT if log is None or log.end_offset is None else log.end_offset)
         # This end and the greater ones are a majority: 2 of 3, or 3 of 4.
-        return ends[(len(ends) - 1) // 2]
+        return sorted(ends)[(len(ends) - 1) // 2]
 
     def complete_ms(self, partition: PartitionInfo) -> int:
         """Return a time before which the newest copy of ``partition`` has all that was committed,
@@ -205,16 +184,16 @@ class Backups:
         """
         if partition.pending_replicas:
             return 0
-        times_ms = []
-        for node in partition.replicas:
-            manifest = self._by_node.get(node, {})
-            log = manifest.get("logs", {}).get(str(partition.group))
-            # A copy from before the last move may be that of a replica which was still empty.
-            is_member = log is not None and log["last_index"] >= partition.config_index
-            if not is_member or partition.group in manifest.get("skipped", ()):
-                times_ms.append(0)
-            elif manifest.get("is_final"):
-                times_ms.append(_NO_LIMIT)
-            else:
-                times_ms.append(manifest.get("point_ms", 0))
-        return sorted(times_ms)[(len(times_ms) - 1) // 2]
+        times_ms = sorted(self._complete_ms_on(node, partition) for node in partition.replicas)
+        return times_ms[(len(times_ms) - 1) // 2]
+
+    def _complete_ms_on(self, node: NodeId, partition: PartitionInfo) -> int:
+        """A time before which the copy from ``node`` has all that its replica had, or 0."""
+        manifest = self._by_node.get(node)
+        if manifest is None or partition.group in (manifest.skipped or ()):
+            return 0
+        log = manifest.logs.get(partition.group)
+        # A copy from before the last move may be that of a replica which was still empty.
+        if log is None or log.last_index < partition.config_index:
+            return 0
+        return _NO_LIMIT if manifest.is_final else manifest.point_ms

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.quoting import command_line, shell_word
-from quorumlog.backups.contents import KIND
+from quorumlog.backups.manifest import KIND, NodeManifest
 from quorumlog.backups.node_files import NodeFiles, name_of
 from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.log.backup.destination import LOCK_NAME, read_manifest
+from quorumlog.log.backup.destination import LOCK_NAME
+from quorumlog.log.backup.manifest import CopyEntry, read_manifest
 from quorumlog.log.backup.replacing import unused_path
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examined import Progress
@@ -360,6 +361,7 @@ def _check_backup(disk: Disk, path: str, reports: Mapping[str, LogReport]) -> It
     """Compare a backup with its manifest."""
     try:
         manifest = read_manifest(disk, path)
+        of_node = NodeManifest.decode(manifest, path) if manifest.get("kind") == KIND else None
     except UnusableDirectory as error:
         found = str(error.__cause__ or error)
         advice = "Use another backup, and make a new one in another directory"
@@ -375,21 +377,26 @@ def _check_backup(disk: Disk, path: str, reports: Mapping[str, LogReport]) -> It
             note = Finding(Severity.NOTE, Flaw.MANIFEST, path, 0, "a backup", found, advice=advice)
             yield directory, note
             break
-    if manifest.get("kind") != KIND:
-        if "log" in manifest:
-            yield from _check_copy(disk, path, "the log", manifest["log"], advice)
-        return
-    names = {group: name for name, group in manifest.get("partitions", {}).items()}
-    for number, described in manifest["logs"].items():
-        name = names.get(int(number)) or name_of(RaftGroupId(int(number)), None)
-        yield from _check_copy(disk, f"{path}/{GROUPS_NAME}/{number}", name, described, advice)
+    if of_node is not None:
+        yield from _check_node_backup(disk, path, of_node, advice)
+    elif "log" in manifest:
+        yield from _check_copy(disk, path, "the log", CopyEntry.decode(manifest["log"]), advice)
+
+
+def _check_node_backup(
+    disk: Disk, path: str, manifest: NodeManifest, advice: str
+) -> Iterator[_Found]:
+    names = manifest.names()
+    for group, described in manifest.logs.items():
+        name = names.get(group) or name_of(group, None)
+        yield from _check_copy(disk, f"{path}/{GROUPS_NAME}/{group}", name, described, advice)
     yield from _check_snapshot(disk, f"{path}/{GROUPS_NAME}/{METADATA_GROUP}", advice)
-    for number in manifest.get("workers", ()):
+    for number in manifest.workers:
         worker = directory_of(path, number)
         if not _is_owner(disk, worker):
             expected = f"the backup of worker {number}"
             yield worker, _damage(Flaw.MISSING_LOG, worker, expected, "none", advice)
-    for group in manifest.get("missing", ()):
+    for group in manifest.missing:
         directory = f"{path}/{GROUPS_NAME}/{group}"
         found = "none: the node had lost it, or was recovering it"
         advice = "Keep an earlier backup, or the backup of another node, that has it"
@@ -408,7 +415,7 @@ def _new_backup_advice(disk: Disk, path: str, manifest: Mapping[str, Any]) -> st
 
 
 def _check_copy(
-    disk: Disk, directory: str, name: str, described: Mapping[str, Any], advice: str
+    disk: Disk, directory: str, name: str, described: CopyEntry, advice: str
 ) -> Iterator[_Found]:
     """Compare the copy of one log with its entry in the manifest."""
     try:
@@ -417,14 +424,14 @@ def _check_copy(
         end = None
     except (Corrupt, OSError):
         return  # the check of its log reports it
-    if end is not None and end.next_index > described["last_index"]:
+    if end is not None and end.next_index > described.last_index:
         return
-    flaw, first_offset, found = Flaw.MISSING_LOG, described.get("start_offset"), "no segment"
+    flaw, first_offset, found = Flaw.MISSING_LOG, described.start_offset, "no segment"
     if end is not None:
         flaw, first_offset = Flaw.MISSING_END, end.mark.next_offset
         found = f"a log that ends with batch {end.next_index - 1}"
-    expected = f"{name} up to batch {described['last_index']}, according to the manifest"
-    offsets = Span(first_offset, described["end_offset"])
+    expected = f"{name} up to batch {described.last_index}, according to the manifest"
+    offsets = Span(first_offset, described.end_offset)
     finding = Finding(
         Severity.DAMAGE, flaw, directory, 0, expected, found, None, offsets, advice=advice
     )

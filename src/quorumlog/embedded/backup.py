@@ -25,11 +25,11 @@ from quorumlog._base.runtime.system import (
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files, key_ring
 from quorumlog.errors import KeyMissing, QuorumlogError
-from quorumlog.log.backup.destination import read_manifest
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_backup import KIND, back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.log.backup.manifest import read_manifest
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.building import build_key_index, has_versions
 from quorumlog.log.key_index.files import IndexFiles

@@ -14,8 +14,8 @@ from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.embedded.committed import CommittedLog
 from quorumlog.errors import DirectoryChanged, PermissionDenied, UnusableDirectory
-from quorumlog.log.backup.destination import read_manifest
 from quorumlog.log.backup.kinds import BackupKind, check_restorable, way_to_write
+from quorumlog.log.backup.manifest import CopyEntry, read_manifest
 from quorumlog.log.backup.replacing import check_unchanged
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.ownership import node_of
@@ -39,7 +39,7 @@ def is_unused_backup(directory: str) -> bool:
     except (UnusableDirectory, KeyError):
         return True  # its records may be the only ones
     try:
-        check_unchanged(disk, directory, described)
+        check_unchanged(disk, directory, CopyEntry.decode(described))
     except UnusableDirectory:
         return False
     return True

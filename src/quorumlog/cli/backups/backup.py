@@ -207,8 +207,8 @@ def restore(
     from quorumlog._shared.net.buckets.locations import is_cloud, resolved_location
     from quorumlog.backups import restore_node, restore_partition
     from quorumlog.embedded.backup import restore as restore_log
-    from quorumlog.log.backup.destination import read_manifest
     from quorumlog.log.backup.kinds import BackupKind, check_restorable, restored_otherwise
+    from quorumlog.log.backup.manifest import read_manifest
     from quorumlog.server.node.restored import origin_of_backup
 
     if is_cloud(sources[0]):

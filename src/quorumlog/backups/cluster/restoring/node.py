@@ -23,7 +23,7 @@ needs for the rest (``later``). Without ``later``, the result is exactly one bac
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.tasks import for_each
@@ -38,6 +38,7 @@ from quorumlog.backups.cluster.restoring.partition import (
 from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.expiry import Expiry, without_limits
+from quorumlog.backups.manifest import NodeManifest
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
@@ -47,6 +48,7 @@ from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_building import extend_log
+from quorumlog.log.backup.manifest import CopyEntry
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import save_snapshot
@@ -141,7 +143,7 @@ async def restore_cluster(
         history = group, partition.first_offset, partition.log.start, partition.pieces
         cluster.agree_on(repr(history).encode() + fingerprint_of(keys))
     logs = {METADATA_GROUP: metadata_log} | {group: each.log for group, each in partitions.items()}
-    backups = _Downloaded(disk, download, point, logs)
+    backups = _Downloaded(download, point, logs)
     metadata_end = metadata_log.end.origin
     restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, metadata_end), kept)
     disk.remove_directory(download)
@@ -329,27 +331,25 @@ class _Downloaded(Backups):
 
     are_of_leaders = True
 
-    def __init__(
-        self, disk: Disk, path: str, point: Point, logs: Mapping[RaftGroupId, LogAtPoint]
-    ) -> None:
+    def __init__(self, path: str, point: Point, logs: Mapping[RaftGroupId, LogAtPoint]) -> None:
         entries = point.last.logs
-        manifest: dict[str, Any] = {
-            "cluster_id": point.last.cluster_id,
-            "node_id": "",
-            "started_ms": point.started_ms,
+        manifest = NodeManifest(
+            cluster_id=point.last.cluster_id,
+            node_id="",
+            started_ms=point.started_ms,
             # The logs of a time between backups have been cut by that time already.
-            "point_ms": 0 if point.later else point.time_ms,
-            "created_ms": point.time_ms,
-            "logs": {
-                str(group): {
-                    "last_term": log.end.term,
-                    "last_index": log.end.next_index - 1,
-                    "point_index": entries[group].point_index if group in entries else 0,
-                }
+            point_ms=0 if point.later else point.time_ms,
+            created_ms=point.time_ms,
+            logs={
+                group: CopyEntry(
+                    last_term=log.end.term,
+                    last_index=log.end.next_index - 1,
+                    point_index=entries[group].point_index if group in entries else 0,
+                )
                 for group, log in logs.items()
             },
-        }
-        super().__init__(disk, [path], lambda *_: manifest)
+        )
+        super().__init__({path: manifest})
         self.behind = frozenset(group for group in logs if point.notes_on_unavailable(group, ""))
         for group, log in logs.items():
             self.newest[group] = self.newest[group]._replace(created_ms=log.reached_ms)
