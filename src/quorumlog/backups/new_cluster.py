@@ -6,7 +6,7 @@ the log of the metadata, and the identity.
 
 The ids are new. The metadata begins with a snapshot in which the first nodes have all partitions.
 The node then starts like any other: it registers its name and address, and more nodes can join.
-The feature level is the newest one, unless the caller sets ``level``.
+The feature level is the newest one, whatever the original had.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,7 +24,6 @@ from quorumlog.log.key_index.building import build_key_index
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
-from quorumlog.protocol.releases import Level
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
@@ -69,7 +68,6 @@ class NewCluster:
         self.node_id = node_id or NodeId(random_id())
         self.cluster_id = random_id()
         """If ``nodes`` are given, :meth:`finish` replaces it."""
-        self.level: Level = NEWEST
         self.is_backup = False
         """The result is the copy of ``client.backup``, in which no node may start."""
         self._is_planned = bool(nodes)
@@ -131,7 +129,7 @@ class NewCluster:
             removed=tuple(sorted(removed)),
             voters=(),
             voters_index=0,
-            level=self.level,
+            level=NEWEST,
             last_backup=None,
             deleted=tuple(each._replace(topic=owned(each.topic)) for each in metadata.deleted),
             topics=tuple(map(owned, metadata.topics)),
@@ -160,9 +158,7 @@ class NewCluster:
         seats = tuple(Seat(node, "", "") for node in self._nodes)
         # Without the list, a replica that is lost before the first start would look like a new one.
         GroupList(disk, f"{self._data_dir}/{GROUPS_NAME}").rebuild(is_complete=True)
-        identity = Identity(
-            self.node_id, self.cluster_id, seats, lists_groups=True, level=self.level
-        )
+        identity = Identity(self.node_id, self.cluster_id, seats, lists_groups=True, level=NEWEST)
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
         self._topics = contents.topics

@@ -70,7 +70,6 @@ from quorumlog.replication.group_list import groups_in
 from quorumlog.server.metadata import snapshot as metadata_snapshot
 from quorumlog.server.metadata.deleted import DeletedTopic
 from quorumlog.server.metadata.growth import count_machines, with_target
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.node.identity import IdentityFile
@@ -325,8 +324,6 @@ class _Restore:
             metadata, end = read_metadata(disk, newest, scratch, self._config, self._clock)
             if end.start_index <= self._backups.newest[METADATA_GROUP].last_index:
                 self._notes.append(f"{newest}: lacks changes of the metadata that were backed up")
-            if self._origin is not None:
-                cluster.level = max(metadata.level, LEVEL_0_3)  # as the directory had
             losses = find_losses(
                 disk, self._backups, metadata, metadata_in, self._keys, object_storage
             )

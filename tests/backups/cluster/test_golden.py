@@ -5,6 +5,7 @@
 """
 
 import gzip
+import json
 from pathlib import Path
 
 from quorumlog.backups.cluster.stored.manifest import Manifest, encode_list
@@ -82,10 +83,14 @@ async def test_this_release_writes_the_same_lists(site):
     assert gzip.decompress(written) == gzip.decompress(await site.archive.get(listed.stored))
 
 
-def test_this_release_writes_the_same_manifests():
+def test_this_release_writes_the_same_manifests_in_format_3():
+    added = {"purged_to": 0, "was_unavailable": False}
     for name, data in (*golden_objects().items(), *golden_objects(GOLDEN_V2).items()):
         if name.startswith("backups/"):
-            assert gzip.decompress(Manifest.decode(data, name).encode()) == gzip.decompress(data)
+            stored = json.loads(gzip.decompress(data))
+            logs = {group: added | entry for group, entry in stored["logs"].items()}
+            written = json.loads(gzip.decompress(Manifest.decode(data, name).encode()))
+            assert written == stored | {"format": 3, "logs": logs}
 
 
 if __name__ == "__main__":

@@ -20,7 +20,6 @@ from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
-    NodeTooOld,
     NotFound,
     StorageError,
     Unavailable,
@@ -666,26 +665,6 @@ async def test_an_outage_of_the_nodes_bucket_fails_the_backup_and_is_no_loss(sit
     with pytest.raises(Unavailable, match="the object storage of orders/0"):
         await site.back_up()
     assert await site.archive.ids() == []
-
-
-@pytest.mark.parametrize("old_nodes", [2, 3])
-@pytest.mark.slow
-@with_bucket
-async def test_objects_are_lacking_only_if_all_nodes_run_release_0_3(site, old_nodes):
-    await fill(site)
-    nodes = site.client._nodes
-    call_once, old = nodes.call_once, site.cluster.machines.servers[:old_nodes]
-
-    async def without_new_calls(address, method, *arguments):
-        if address in old and method.endswith(("ReadObject", "ListObjects")):
-            raise NodeTooOld("upgrade the nodes of the cluster first")
-        return await call_once(address, method, *arguments)
-
-    with patch.object(nodes, "call_once", without_new_calls):
-        lacking = (await site.back_up()).lacking
-    text = "lacks the offsets [0, 40), which were in object storage: upgrade the nodes"
-    assert [text in each for each in lacking] == [True] * (old_nodes == 3)
-    assert await restored_values(site, bucket=site.objects) == values(0, COUNT)
 
 
 @pytest.mark.long

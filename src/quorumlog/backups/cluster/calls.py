@@ -28,7 +28,6 @@ from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
 from quorumlog.errors import (
     Corrupt,
-    NodeTooOld,
     NotFound,
     QuorumlogError,
     StorageError,
@@ -255,8 +254,6 @@ class ClusterCalls:
                 address, response = await self._at_one_of(
                     addresses, method, request, kind, what, is_once=bool(failures)
                 )
-            except NodeTooOld as error:
-                raise StorageError(str(error)) from error
             except Unavailable:
                 if not failures:
                     raise
@@ -339,8 +336,6 @@ class ClusterCalls:
 class _Rounds(LeaderSearch[tuple[str, MessageT]]):
     """A request that each round sends to all its nodes, with new metadata from the second on.
 
-    A node whose release lacks the call is an error only if no other node answers in that round.
-
     Attributes:
         timeout_s: None: there is only one round.
     """
@@ -358,7 +353,6 @@ class _Rounds(LeaderSearch[tuple[str, MessageT]]):
         self._deadline_s = self._now_s() + (inf if self.timeout_s is None else self.timeout_s)
         self._untried: list[str] | None = self.addresses()
         self._limit_s = _FIRST_ATTEMPT_S
-        self._too_old: NodeTooOld | None = None
 
     def left_s(self) -> float:
         return self._deadline_s - self._now_s()
@@ -379,9 +373,7 @@ class _Rounds(LeaderSearch[tuple[str, MessageT]]):
         return address, await self.send(address, self._limit_s)
 
     async def check_retry(self, address: str, error: QuorumlogError) -> None:
-        if isinstance(error, NodeTooOld):
-            self._too_old = self._too_old or error
-        elif not is_transient(error):
+        if not is_transient(error):
             raise error
 
     def has_untried(self) -> bool:
@@ -389,8 +381,6 @@ class _Rounds(LeaderSearch[tuple[str, MessageT]]):
 
     def end_round(self, failure: QuorumlogError) -> None:
         self._untried = None
-        if self._too_old is not None:
-            raise self._too_old
         # With Corrupt, the leader has asked all other replicas, so waiting would not help.
         if self.timeout_s is None or isinstance(failure, Corrupt):
             raise self.final_error(failure) from failure

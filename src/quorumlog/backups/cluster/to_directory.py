@@ -135,7 +135,6 @@ class _Copy:
         point = await Point.find(self.archive, self._keys)
         now_ms = SystemClock().wall_ms()
         plan = Plan.new(point.last.id, time_ms=0, restore_ms=now_ms, nodes=1, rng=SystemRandom())
-        # A copy from before a raise of the feature level is the way back to the earlier release.
         await restore_cluster(
             point,
             plan,

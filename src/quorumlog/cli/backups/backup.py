@@ -84,24 +84,11 @@ def backup(
 
 def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
     """Return the advice for a backup that lacks records."""
-    from quorumlog._base.runtime.system import SystemDisk
-    from quorumlog.backups.copying import identity_in, is_node
-    from quorumlog.server.metadata.levels import LEVEL_0_4
-    from quorumlog.server.node.storage import has_used_bucket
-
-    disk = SystemDisk()
     options = [*(["--keys", keys] if keys else []), "--allow-missing"]
     command = command_line("quorumlog backup {} {}", source, target, options=options)
-    advice = (
+    return (
         f"use `quorumlog cluster backup`, which copies all records, or accept this with `{command}`"
     )
-    has_bucket = is_node(disk, source) and has_used_bucket(disk, source)
-    if has_bucket and identity_in(disk, source).level < LEVEL_0_4:
-        advice += (
-            ". For a downgrade to release 0.3, accept it and then copy the bucket, because that "
-            "release cannot restore a cluster backup with records from object storage"
-        )
-    return advice
 
 
 def _back_up_node(context: CliContext, source: str, target: str, keys: str | None) -> bool:

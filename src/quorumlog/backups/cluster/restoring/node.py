@@ -56,7 +56,6 @@ from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.server.cleaning.producer_memory import remembered_batches
 from quorumlog.server.metadata.deleted import DeletedTopic, is_staged
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.partition.bucket.catalog import Catalog
@@ -86,8 +85,7 @@ async def restore_cluster(
         on_start: is called when nothing can refuse the restore any more, before the first write.
             It gets a line for everything that will be left out, and whether objects will be copied.
         on_end: is called with the result before the directory gets its name, and may refuse it.
-        is_backup: the result is the copy of ``client.backup``. It can only be read, and has the
-            feature level of the original, and not the newest one.
+        is_backup: the result is the copy of ``client.backup``. It can only be read.
         keep_expired: turn off the age limits that restored records have passed.
         on_expiry: gets ``RestoredNode.expired`` before the first write.
 
@@ -133,10 +131,7 @@ async def restore_cluster(
     # Step 3: make the logs agree, and write the node.
     nodes = [each.node_id for each in plan.of_all_nodes]
     cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
-    if is_backup:
-        cluster.is_backup = True
-        # Release 0.2 would drop what says that a cluster is restored.
-        cluster.level = max(metadata.level, LEVEL_0_3)
+    cluster.is_backup = is_backup
     with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
     # Nodes that would write different objects must get different cluster ids.
     for group, partition in with_uploads.items():

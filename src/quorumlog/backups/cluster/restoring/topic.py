@@ -170,10 +170,12 @@ async def _stage(calls: ClusterCalls, topic: Topic, new_name: str, replicas: int
         config=asdict(topic.config),
         owner=topic.owner,
     )
+    # A cluster of release 0.8 may be at a lower feature level, and refuses the fields above it even
+    # if they have their defaults.
     if topic.config.compression == AS_PRODUCED:
-        request.config.ClearField("compression")  # release 0.3 would refuse the field
+        request.config.ClearField("compression")
     if not topic.config.loss_guard:
-        request.config.ClearField("loss_guard")  # as release 0.5 would
+        request.config.ClearField("loss_guard")
     if calls.metadata.has_level(LEVEL_0_4):
         request.config.kafka_settings.extend(kafka_edits_between({}, topic.kafka_settings))
     first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group
@@ -287,8 +289,8 @@ def _in_requests(batches: Sequence[Batch], limit_bytes: int) -> Iterator[Sequenc
 
 
 def _for_cluster(calls: ClusterCalls, batch: Batch) -> Batch:
-    """Return ``batch`` as the running cluster may store it. Below feature level 0.4, that excludes
-    the codecs of that level."""
+    """Return ``batch`` as the running cluster may store it. A cluster of release 0.8 may be
+    below feature level 0.4, and then must not get the codecs of that level."""
     if not calls.metadata.has_level(LEVEL_0_4):
         batch = at_once(for_any_reader(batch, WorkMeter()))
     return _without_producer(batch)

@@ -111,8 +111,7 @@ class Archive:
         }
 
     async def note_completed(self, backup: str, incomplete: Iterable[RaftGroupId]) -> None:
-        """``incomplete`` are the partitions of deleted topics that may be missing records. Release
-        0.4 would refuse a manifest that names them."""
+        """``incomplete`` are the partitions of deleted topics that may be missing records."""
         await self.write(f"{_COMPLETED}/{backup}", " ".join(map(str, sorted(incomplete))).encode())
 
     async def incomplete_groups(self) -> dict[str, list[RaftGroupId]]:

@@ -42,14 +42,12 @@ from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.protocol.releases import release_of
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.partition.bucket.objects import Extent
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 FORMAT: Final = 3
-_FORMAT_OF_0_4: Final = 2
-_FORMAT_OF_0_3: Final = 1
-"""A manifest has the earliest format that can describe it, so that earlier releases restore it."""
+_READ_FORMATS: Final = (1, 2, FORMAT)
+"""Each format has only added fields, which have defaults."""
 
 _ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
 _ID_TIME: Final = "%Y%m%dT%H%M%SZ"
@@ -376,7 +374,7 @@ class Manifest:
     def knows_uploads(self) -> bool:
         """Whether ``LogEntry.uploaded`` tells of all records in object storage. Before release 0.4,
         it was None even for a partition that had such records."""
-        return release_of(self.release) >= LEVEL_0_4
+        return release_of(self.release) >= (0, 4)
 
     @property
     def unavailable(self) -> list[RaftGroupId]:
@@ -394,25 +392,17 @@ class Manifest:
         return sum(each.size_bytes for each in self.logs.values())
 
     def encode(self) -> bytes:
-        tree: dict[str, Any] = {"format": self._earliest_format()}
+        tree: dict[str, Any] = {"format": FORMAT}
         tree |= _fields_of(self)
         tree["logs"] = {group: _entry_tree(entry) for group, entry in self.logs.items()}
         return _compressed(tree)
-
-    def _earliest_format(self) -> int:
-        if self.unavailable:
-            return FORMAT  # release 0.4 would take the backup for a complete one
-        has_packs = any(each.byte_position is not None for each in self.objects())
-        has_uploads = any(each.uploaded is not None for each in self.logs.values())
-        has_purges = any(each.purged_to for each in self.logs.values())
-        return _FORMAT_OF_0_4 if has_packs or has_uploads or has_purges else _FORMAT_OF_0_3
 
     @staticmethod
     def decode(encoded: bytes, name: str, advice: str = "") -> "Manifest":
         """Raises Corrupt, and UnusableDirectory for the format of a later release."""
         try:
             tree = json.loads(gzip.decompress(encoded))
-            if tree.pop("format") not in (_FORMAT_OF_0_3, _FORMAT_OF_0_4, FORMAT):
+            if tree.pop("format") not in _READ_FORMATS:
                 raise UnusableDirectory(f"{name} was written by a later release: use that release")
             logs = {RaftGroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
             return Manifest(**tree, logs=logs)
@@ -455,18 +445,12 @@ def _fields_of(value: Manifest | LogEntry | Uploaded) -> dict[str, Any]:
 
 
 def _entry_tree(entry: LogEntry) -> dict[str, Any]:
-    """Return the JSON of an entry. Earlier releases refuse unknown keys, so the keys that
-    came after release 0.3 are omitted if they are not used.
-    """
+    """Return the JSON of an entry."""
     chunks = [_stored_tree(each) for each in entry.chunks]
     tree = _fields_of(entry) | {
         "chunks": chunks,
         "state": entry.state and _stored_tree(entry.state),
     }
-    if not entry.purged_to:
-        del tree["purged_to"]
-    if not entry.was_unavailable:
-        del tree["was_unavailable"]
     if entry.uploaded is None:
         del tree["uploaded"]
     else:

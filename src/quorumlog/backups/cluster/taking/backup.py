@@ -72,7 +72,6 @@ from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.server.metadata.deleted import is_staged
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.server.metadata.model import PartitionInfo
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
@@ -158,13 +157,6 @@ async def back_up_cluster(
     dropped: list[str] = []
     lacking = backup.lacking(manifest)
     is_accepted = not lacking or (options.allow_missing and not manifest.unavailable)
-    if not calls.metadata.has_level(LEVEL_0_4) and any(
-        it.uploaded for it in manifest.logs.values()
-    ):
-        notes.append(
-            "release 0.3 cannot restore this backup. For a downgrade, run `quorumlog backup` with "
-            "--allow-missing on each node, and then copy the bucket"
-        )
     try:
         await archive.note_completed(manifest.id, backup.notes)
     except QuorumlogError as error:
@@ -172,8 +164,6 @@ async def back_up_cluster(
     try:
         if not is_accepted:
             notes.append("this backup does not count for the age that the cluster reports")
-        elif not calls.metadata.has_level(LEVEL_0_3):
-            notes.append("the cluster reports the age of its backups only at feature level 0.3")
         else:
             note = pb.NoteBackupRequest(
                 cluster_id=calls.cluster_id, time_ms=manifest.point_ms, max_age_s=options.max_age_s
@@ -602,8 +592,7 @@ class _Backup:
 
     async def _store_part(self, group: RaftGroupId, data: bytes, end: Boundary) -> Stored:
         """Write a small part into a pack, and any other part as an object of its own."""
-        # A cluster that can still go back to release 0.3 gets backups which that release reads.
-        if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
+        if len(data) < SMALL_BYTES:
             stored = await self._packer.add(data, end)
         else:
             stored = await self._archive.put(self._new_name(group), data, end)

@@ -34,8 +34,8 @@ offset  size  field         meaning (little-endian)
 50+n    68m   recent        :class:`~quorumlog.server.partition.bucket.objects.Extent`
 ======  ====  ============  ====================================================================
 
-A catalog of a later generation, or one from which records were erased, needs feature level 0.4. It
-has these fields before the others:
+Only a catalog of a later generation, or one from which records were erased, has these fields before
+the others:
 
 ======  ====  ============  ====================================================================
 0       8     magic         ``QLG``, 1, and four bytes 0xFF, so that it is no offset
@@ -234,7 +234,7 @@ class Catalog(NamedTuple):
     def replaced(
         self, folder: str, extents: Sequence[Extent], attempt: int, first_number: int = 0
     ) -> "Replacement":
-        """The next generation, which lists only ``extents``. It needs feature level 0.4.
+        """The next generation, which lists only ``extents``.
 
         Args:
             folder: has all objects and pages of the result.
@@ -331,8 +331,8 @@ class Catalog(NamedTuple):
     # -- bytes ---------------------------------------------------------------------------------
 
     def encode(self) -> bytes:
-        """Encode the catalog in the oldest format that can hold it, so that release 0.3 can read it
-        unless there was an erasure."""
+        """Encode the catalog. The prefix is no choice of the writer: every release refuses one that
+        has only its defaults."""
         parts = []
         if self.generation != FIRST_GENERATION or self.erasure != NOT_ERASED:
             parts.append(_encode_prefix(self.generation, self.erasure))
@@ -431,7 +431,7 @@ def page_folder(folder: str, page: int) -> str:
 
 
 def _encode_prefix(generation: Generation, erasure: Erasure) -> bytes:
-    """Encode the fields of level 0.4."""
+    """Encode the generation and the erasure."""
     numbers = _GENERATION_AND_ERASURE.pack(
         generation.number,
         generation.attempt,
@@ -447,8 +447,8 @@ def _encode_prefix(generation: Generation, erasure: Erasure) -> bytes:
 
 
 def _split_prefix(encoded: Buffer) -> tuple[Generation, Erasure, Buffer]:
-    """The fields of level 0.4, and the bytes after them. Raises struct.error, UnicodeDecodeError
-    and ProtocolError."""
+    """The generation, the erasure, and the bytes after them. Raises struct.error,
+    UnicodeDecodeError and ProtocolError."""
     at = len(_WITH_GENERATION)
     if bytes(encoded[:at]) != _WITH_GENERATION:
         return FIRST_GENERATION, NOT_ERASED, encoded
