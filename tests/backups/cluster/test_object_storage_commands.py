@@ -146,16 +146,10 @@ def test_backups_with_release_0_3_say_what_they_lack(tmp_path):
         subprocess.run(
             old_command, env=environment_for(old.servers) | release, check=True, timeout=120
         )
-        output = command(f"cluster backup {tmp_path}/of-0.3", servers=old.servers, code=1)
-        assert f"{lacks}: the call Backups/ReadObject needs release 0.4" in output
-        command(f"cluster backup {tmp_path}/of-0.3 --allow-missing", servers=old.servers)
 
-    for location in ("by-0.3", "of-0.3"):
-        for flags in ("", "--verify"):
-            output = command(f"cluster backups {tmp_path}/{location} {flags}", code=1)
-            assert ("lacks records" in output, lacks in output) == (True, True)
-    assert lacks in command(f"cluster restore {tmp_path}/of-0.3 {tmp_path}/none", code=1)
-    assert not (tmp_path / "none").exists()
+    for flags in ("", "--verify"):
+        output = command(f"cluster backups {tmp_path}/by-0.3 {flags}", code=1)
+        assert ("lacks records" in output, lacks in output) == (True, True)
     restore = f"cluster restore {tmp_path}/by-0.3"
     assert lacks in command(f"{restore} {tmp_path}/partial --allow-missing")
     output = command(f"{restore} {tmp_path}/new/data --object-storage {bucket}")

@@ -256,21 +256,18 @@ async def test_a_node_without_a_bucket_is_no_problem_while_no_topic_needs_one():
 
 @pytest.mark.slow
 @simulated
-async def test_nodes_of_release_0_3_count_by_their_announcements():
-    async with ChangingBuckets("abcd", d={"bucket": CountingBucket()}) as cluster:
+async def test_a_node_without_a_report_is_not_confirmed():
+    async with ChangingBuckets() as cluster:
         await cluster.tiered(on="b")
-        for name in "bcd":
-            usage = cluster.nodes[name].controller.usage
+        usage = cluster.nodes["c"].controller.usage
 
-            async def without_report(topic, here=usage.here):
-                return replace(await here(topic), bucket=None)
+        async def without_report(topic, here=usage.here):
+            return replace(await here(topic), bucket=None)
 
-            usage.here = without_report
-        await cluster.restart_with("a", bucket=CountingBucket())
-        assert cluster.faults()["a"] == "other_bucket"
+        usage.here = without_report
         await cluster.restart_with("a")
         assert "a" not in cluster.faults()
-        assert cluster.broker.bucket.access().unconfirmed.keys() == {"d"}
+        assert cluster.broker.bucket.access().unconfirmed.keys() == {"c"}
 
 
 # -- leaders -----------------------------------------------------------------------------------

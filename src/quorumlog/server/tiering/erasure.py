@@ -58,7 +58,6 @@ from quorumlog.protocol.topic_config import COMPACT, SCAVENGE
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.cleaning.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.server.cleaning.retention import RetentionConfig
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.partition.bucket.catalog import (
     Catalog,
@@ -96,8 +95,6 @@ class Obstacle(Enum):
 
     COMPACT = "compact"
     """The topic has cleanup ``compact``, which does not change objects."""
-    LEVEL = "level"
-    """The feature level of the cluster is below 0.4."""
     REPLICAS = "replicas"
     """A round is stuck in step 2."""
     OBJECTS = "objects"
@@ -221,8 +218,6 @@ class PartitionErasure:
         replica = partition.replica
         if partition.config.cleanup != SCAVENGE or partition.machine.catalog is None:
             return
-        if not context.metadata.has_level(LEVEL_0_4):
-            return
         now_s = context.host.clock.monotonic_s()
         self._late_uploads.observe(partition.machine.catalog.erasure, now_s)
         if not replica.serving:
@@ -252,9 +247,8 @@ class PartitionErasure:
         if cleanup not in (COMPACT, SCAVENGE):
             return None
         erasure = catalog.erasure
-        if cleanup == COMPACT or not self._context.metadata.has_level(LEVEL_0_4):
-            obstacle = Obstacle.COMPACT if cleanup == COMPACT else Obstacle.LEVEL
-            return ErasureStatus(Offset(0), obstacle) if catalog.has_records else None
+        if cleanup == COMPACT:
+            return ErasureStatus(Offset(0), Obstacle.COMPACT) if catalog.has_records else None
         if erasure.former_folders and erasure.complete_to < erasure.next_offset:
             return ErasureStatus(erasure.complete_to, Obstacle.FOLDER, erasure.former_folders)
         return ErasureStatus(erasure.complete_to, self._leader.obstacle if self._leader else None)

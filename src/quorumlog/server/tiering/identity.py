@@ -51,7 +51,6 @@ from quorumlog.server.tiering.recognition import (
     Recognition,
     Verdict,
     newest_names,
-    report_of_older_node,
     unknown_partitions,
 )
 from quorumlog.server.tiering.registry import TOKEN_TAG, fingerprint_of
@@ -129,8 +128,6 @@ class BucketIdentity:
         """Their tokens from gossip. None: that node has no bucket."""
         self._reports: dict[NodeId, BucketReport] = {}
         """Their last reports."""
-        self._nodes_of_0_3: set[NodeId] = set()
-        """The ones that run release 0.3, which sends no report."""
 
         # The loop and its results.
         self._due_s = 0.0
@@ -370,12 +367,8 @@ class BucketIdentity:
         answers = await self._usage.of(list(self._tokens))
         for node, usage in answers.items():
             with_objects.update(group for group, size_bytes in usage.uploaded.items() if size_bytes)
-            if usage.bucket is None:
-                self._reports[node] = report_of_older_node(self._tokens[node], usage.sizes.keys())
-                self._nodes_of_0_3.add(node)
-            else:
+            if usage.bucket is not None:
                 self._reports[node] = usage.bucket
-                self._nodes_of_0_3.discard(node)
         self._drop_outdated_reports()
         if len(answers) < len(self._metadata.nodes()) - 1:
             # The nodes that have not answered may be the only ones that know.
@@ -500,7 +493,7 @@ class BucketIdentity:
             name = names_of(self._metadata, [node.id])
             if report is not None and report.fault is not None:
                 unfit[node.id] = f"{name} {report.reason}"
-            elif report is None or not self._has_bucket(node.id, report):
+            elif report is None or not report.is_confirmed:
                 unconfirmed[node.id] = (
                     f"{name} has not found the cluster's bucket since its start: check that it "
                     "runs, and see `quorumlog cluster status`"
@@ -509,13 +502,6 @@ class BucketIdentity:
         self._access = BucketAccess(unfit, unconfirmed, self._access.groups_with_objects)
         if has_changed:
             self._on_change()
-
-    def _has_bucket(self, node: NodeId, report: BucketReport) -> bool:
-        """Whether ``node`` has the cluster's bucket. Release 0.3 does not check its own, so there
-        it counts whether this node has found the marker."""
-        if node in self._nodes_of_0_3:
-            return self._found_processes.get(process_of(node, report.token), False)
-        return report.is_confirmed
 
     def _find_fault(self) -> BucketReport:
         """Return a report with only the fault of this node and its reason, or an empty one."""

@@ -27,7 +27,7 @@ from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.partition.bucket.catalog import cluster_of
 from quorumlog.server.partition.bucket.storage import ObjectStorage
-from quorumlog.server.status.reports.bucket import BucketFault, BucketReport, process_of
+from quorumlog.server.status.reports.bucket import BucketReport, process_of
 from quorumlog.server.tiering.registry import Registry
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -216,18 +216,6 @@ def unknown_partitions(
         for partition in topic.partitions:
             if partition.group not in known:
                 yield topic, partition
-
-
-def report_of_older_node(token: str | None, groups: Collection[RaftGroupId]) -> BucketReport:
-    """What a node of release 0.3 would report. It announces itself in any bucket that it has.
-
-    Args:
-        token: the value of its gossip tag ``TOKEN_TAG``. None: it has no bucket.
-        groups: the Raft groups of its replicas.
-    """
-    if token is None:
-        return BucketReport(fault=BucketFault.NO_BUCKET, reason=NO_BUCKET, known_groups=groups)
-    return BucketReport(token=token, is_announced=True, known_groups=groups)
 
 
 def _newest_of(reports: Collection[BucketReport]) -> list[str]:

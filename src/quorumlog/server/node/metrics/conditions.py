@@ -57,10 +57,6 @@ _ERASURE_OBSTACLES: Final = {
         "cleanup compact does nothing while a partition has records there",
         "Copy the records to a new topic with cleanup compact, or change the cleanup to delete.",
     ),
-    "level": (
-        "cleanup scavenge needs feature level 0.4 to erase them",
-        "Upgrade every node, and run `quorumlog cluster raise-level`.",
-    ),
     "replicas": (
         "erasure waits for a replica that has not removed them from its disk",
         "Start or replace the nodes that are down, and free space on full disks.",

@@ -322,7 +322,7 @@ ERASED_OFFSET = _gauge(
 ERASURE_STUCK = _gauge(
     "quorumlog_object_storage_erasure_stuck",
     "Partitions that this node leads whose cleanup cannot remove records from the bucket. The "
-    "cause is compact, level, replicas, objects or folder. Only the last has a folder.",
+    "cause is compact, replicas, objects or folder. Only the last has a folder.",
     "topic",
     "cause",
     "folder",

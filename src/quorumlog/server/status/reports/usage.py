@@ -51,7 +51,7 @@ class Usage:
             newest interval of each topic that had traffic in it.
         uploaded: the bytes of each partition in object storage. Followers report them too, so
             they must not be summed over the nodes.
-        bucket: None for a node of release 0.3.
+        bucket: None for a node that does not serve partitions.
     """
 
     sizes: Mapping[RaftGroupId, int] = field(default_factory=dict)
