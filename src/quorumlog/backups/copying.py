@@ -12,8 +12,7 @@ get these batches too, so a backup has no journal.
 
 Each pass copies the metadata after the partitions. So a partition that the metadata names and the
 backup lacks was not deleted: it is new. A backup has no ``node.json``, so a node cannot start on
-it. A node can run several processes, its *workers*, each with replicas of its own. The backup of
-each *further* worker, which is any but number 0, is in ``workers/<number>``, as its data is.
+it. The backup of each worker but number 0 is in ``workers/<number>``, as its data is.
 
 A backup is compared with what the node should have (:mod:`.node_files`), and names the partitions
 that it is missing. It replaces an earlier backup only if no record is lost by that: each earlier

@@ -21,8 +21,8 @@ transactions need all logs to find their references, so this module only collect
 (:mod:`.kafka_transactions`).
 
 A transaction is committed in a table. That table, the *sender*, then delivers a *part* of it to
-each other partition that it writes to, a *target*. A *revision* is an offset in a table. A
-``group`` in the code is the number of a Raft group.
+each other partition that it writes to, a *target*. A ``group`` in the code is the number of a Raft
+group.
 
 Two times (:class:`Moment`) divide each log into three ranges::
 
@@ -34,9 +34,9 @@ The log should end before the third range, and ``Outline.wanted`` proposes the p
 some batches must stay whatever their time, above all those that compaction has changed.
 ``Outline.fixed_index`` and ``fixed_offset`` mark them.
 
-A *checkpoint* is a named offset that a partition stores. The checkpoints are in its *client state*,
-which *commands* change: batches without records. A ``StartCommand`` deletes or compacts records,
-and repeats the whole client state, so that the log may lose the commands before it.
+The checkpoints of a partition are in its *client state*, which *commands* change: batches without
+records. A ``StartCommand`` deletes or compacts records, and repeats the whole client state, so that
+the log may lose the commands before it.
 """
 
 from collections import deque

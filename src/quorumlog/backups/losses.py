@@ -1,12 +1,10 @@
 """Finds what a restore from backups of nodes, or a recovery, will lack, before it writes a log.
 
 The operator can then still choose other backups. Three things can be lost: records that are only in
-object storage, partitions that were copied in the middle of a move, and deleted topics. The
-*catalog* of a partition, which is in its log, lists its objects.
+object storage, partitions that were copied in the middle of a move, and deleted topics.
 
 ``restore.py`` calls :func:`find_losses`, and then :meth:`Losses.refuse_if_any` unless the operator
-has passed ``--allow-missing``. A *recovery* is a restore whose only backup is the data directory of
-a surviving node. A *move* gives a partition a replica on another node.
+has passed ``--allow-missing``.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,13 +1,12 @@
 """Reads the bucket of the cluster whose backup is restored, or whose node is recovered.
 
-The backup of a node lacks the records in object storage. It has only the *catalog* of each
-partition, which lists the objects. With ``--object-storage``, a restore of the cluster checks that
-these objects can still be read, and the restore of one partition downloads them. Both are blocking
-functions, so :class:`OldBucket` runs an event loop of its own for each call.
+The backup of a node lacks the records in object storage. It has only the catalog of each partition.
+With ``--object-storage``, a restore of the cluster checks that these objects can still be read, and
+the restore of one partition downloads them. Both are blocking functions, so :class:`OldBucket` runs
+an event loop of its own for each call.
 
-A catalog has the *extents* (offsets and sizes) of its newest objects in ``recent``. Those of the
-older objects are in *pages*, which are in the bucket too. A ``LeftOut`` is a range of offsets that
-the result of the restore lacks, with the reason for the user. ``name`` is that of a partition.
+A ``LeftOut`` is a range of offsets that the result of the restore lacks, with the reason for the
+user. ``name`` is that of a partition.
 """
 
 import asyncio

@@ -1,13 +1,12 @@
 """Tells the tools that work on the files of one replica which records these files lack.
 
 The directory of a replica looks like an embedded log, so ``quorumlog log``, ``backup`` and
-``restore`` accept it. But its older records may be in object storage. The log's *catalog* lists
+``restore`` accept it. But its older records may be in object storage. The log's catalog lists
 those. If the log begins later than the readable commands explain, the records before it *may* be
 there: they are *unlisted*. A directory that belongs to no node has neither kind.
 
-The commands meant here are the *start commands* in the log. Each moves the start of the local log
-after an upload or a deletion, and carries the catalog. A command is not readable if it is damaged,
-or if its key is missing. No function here needs the bucket (:mod:`.uploads`).
+The commands meant here are the start commands. A command is not readable if it is damaged, or if
+its key is missing. No function here needs the bucket (:mod:`.uploads`).
 """
 
 from collections.abc import Mapping

@@ -13,8 +13,8 @@ This is a restore whose only backup is the stopped node (docs/design/backups.md)
    starts on the directory, and a new attempt continues with step 3.
 3. ``groups.recovered`` replaces ``groups``, and the mark is removed.
 
-The old node may have run several processes, its *workers*, each with a directory and a node id. The
-new node has one worker, with the partitions of all earlier ones.
+The old node may have run several workers, each with a directory and a node id. The new node has one
+worker, with the partitions of all earlier ones.
 
 ``is_recovering`` is not about this recovery. It tells that a replica has lost its log, and has not
 got all of it from the leader again.

@@ -11,11 +11,10 @@ restore of a cluster uses :class:`Repair`, in four steps:
    that end, so that it skips no new records. Then the cluster never had this state, and
    ``Repair.is_consistent`` is False.
 
-Steps 2 to 4 append batches. A transaction is committed in a table, the *sender*, which delivers a
-*part* to each other partition that it writes to, a *target*. When all parts have arrived, the table
-*forgets* them by deleting their row. A *revision* is an offset in a table, and identifies a
-transaction there. A ``group`` in the code is the number of a Raft group. ``UNKNOWN`` replaces that
-number for a partition that is newer than the restored metadata.
+Steps 2 to 4 append batches. ``history.py`` defines the sender, the parts and the targets of a
+transaction. When all parts have arrived, the table *forgets* them by deleting their row. A revision
+of the table identifies a transaction. A ``group`` in the code is the number of a Raft group.
+``UNKNOWN`` replaces that number for a partition that is newer than the restored metadata.
 
 docs/design/backups.md has the reasons.
 """

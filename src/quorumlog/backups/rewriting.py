@@ -1,14 +1,13 @@
 """Writes the records of a partition to a new log, as an embedded log would have written them.
 
-An *embedded log* is one that a program opens with ``quorumlog.open``, without a cluster. Two
-commands use this module. ``quorumlog restore --partition`` joins the records in a bucket with those
-of a backup: it calls ``add`` for the first, and ``finish`` for the others.
-``quorumlog import``, which turns embedded logs into topics, rewrites only a log that was once
-restored from a partition.
+Two commands use this module. ``quorumlog restore --partition`` joins the records in a bucket with
+those of a backup: it calls ``add`` for the first, and ``finish`` for the others. ``quorumlog
+import``, which turns embedded logs into topics, rewrites only a log that was once restored from a
+partition.
 
 Offsets, times and bodies stay the same. The terms, members, producers and commands of the old
-cluster are left out, because they mean nothing elsewhere. Only *truncations* stay, the commands
-that delete the older records of a key. Kafka's transactions that have not committed become gaps.
+cluster are left out, because they mean nothing elsewhere. Only the truncations of keys stay.
+Kafka's transactions that have not committed become gaps.
 """
 
 from collections.abc import Iterable

@@ -4,7 +4,7 @@ Such records are in no copy of these files. So everything that copies, restores 
 here first, and names what it leaves out. It needs no bucket, and changes nothing.
 
 A partition moves the start of its log by a command, after it has deleted or uploaded records. The
-command and the snapshots of the state have the *catalog*, which lists the objects::
+command and the snapshots of the state have the catalog::
 
     0 ........... catalog.start_offset ........ explained_to ........ start of the log
     deleted       listed: in the bucket         unexplained

@@ -6,9 +6,7 @@ its own copy of the cluster's metadata, finds the nodes of a Raft group there, a
 turn. It runs in the process of the command or the client that takes the backup, not in a node.
 
 A deleted topic is *kept* for a time, during which it can be brought back. Then it is *purged*: the
-nodes delete its files. A *staged* topic is one that is being restored. The metadata has it as a
-deleted topic until it is complete. A *catalog* lists the objects that a partition has in the nodes'
-bucket.
+nodes delete its files.
 """
 
 import asyncio

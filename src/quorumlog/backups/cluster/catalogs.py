@@ -1,8 +1,6 @@
 """Finds the catalog of a partition in its log, and removes it from there.
 
-The *catalog* lists the objects that a partition has in object storage. It is stored in the *start
-commands* of the log, which move the start of the local log after an upload or a deletion, and in
-the snapshots of the state.
+The catalog is stored in the start commands of the log, and in the snapshots of the state.
 
 A backup needs the catalog to know which objects to copy (:func:`catalog_at_node`).
 

@@ -6,8 +6,7 @@ them by what the directory has, and prints the result. The other commands of thi
 functions that print.
 
 A command returns the exit code of the process. In a result, ``left_out`` has the ranges of offsets
-that it lacks, such as those in object storage. A restore is *consistent* if consumer groups, queues
-and transactions are in a state that the cluster could have had.
+that it lacks, such as those in object storage.
 """
 
 from collections.abc import Sequence

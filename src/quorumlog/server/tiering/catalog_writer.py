@@ -1,9 +1,8 @@
 """Lets the tasks of a leader change the catalog of a partition, one at a time.
 
-The *catalog* lists the partition's objects in the bucket. Uploads and erasure both write objects
-first, and then commit a new catalog with a command. A request to the bucket can arrive long after
-its sender has given up. So each *attempt* has a number in the names that it writes, and a late
-request cannot replace what a later attempt has committed.
+Uploads and erasure both write objects first, and then commit a new catalog with a command. A
+request to the bucket can arrive long after its sender has given up. So each *attempt* has a number
+in the names that it writes, and a late request cannot replace what a later attempt has committed.
 """
 
 import asyncio

@@ -2,9 +2,8 @@
 
 That cleanup erases the events of deleted and truncated streams. Compaction does so on the disks,
 for the deletions before the offset ``scavenged_to``. This module does the same for the records that
-are in the bucket. Objects never change, so it writes new ones, and replaces the *catalog*, which
-lists them in *pages*, by one of the next *generation*. An ``Extent`` is its entry for one object.
-A *tombstone* deletes all earlier records of its key, and a *truncation* those before a version.
+are in the bucket. Objects never change, so it writes new ones, and replaces the catalog by one of
+the next generation.
 
 The leader follows ``scavenged_to`` in *rounds*:
 
@@ -18,7 +17,7 @@ The leader follows ``scavenged_to`` in *rounds*:
 
 The catalog stores the progress as ``Erasure``: rounds are committed for the deletions before
 ``next_offset``, and step 5 is done for those before ``complete_to``. The names of new objects have
-the number of an *attempt*, so that a late request cannot replace an object of a later attempt.
+the number of an attempt, so that a late request cannot replace an object of a later attempt.
 
 A new leader continues where the last one has stopped. During steps 1 and 3, the leader regularly
 commits the objects that it has rewritten so far, and saves a *checkpoint* of the round

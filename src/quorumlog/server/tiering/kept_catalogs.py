@@ -1,10 +1,10 @@
 """The catalogs of deleted topics that can be brought back. Their replicas are closed, so each
 catalog is read from the files of its log, once.
 
-A *catalog* lists the objects of a partition in the bucket. While a deleted topic is *kept*, its
-objects have to stay, and the checks of the bucket need to know which they are. ``BucketIdentity``
-(``tiering/identity.py``) owns the cache, and calls :meth:`KeptCatalogs.update` in its
-loop. Of the running nodes, the one with the highest ``version`` checks the objects of a partition.
+While a deleted topic is kept, its objects have to stay, and the checks of the bucket need to know
+which they are. ``BucketIdentity`` (``tiering/identity.py``) owns the cache, and calls
+:meth:`KeptCatalogs.update` in its loop. Of the running nodes, the one with the highest ``version``
+checks the objects of a partition.
 """
 
 from collections.abc import Callable

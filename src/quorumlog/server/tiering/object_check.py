@@ -4,7 +4,7 @@ A node checks the partitions that it leads, and those of deleted topics of which
 files. It checks a partition quickly when it begins to lead it, which includes every start with
 another bucket. After that, the stored bytes set the pace.
 
-The unit of a check is a *page* of the partition's catalog, which lists 64 objects by default. Each
+The unit of a check is a page of the partition's catalog, which lists 64 objects by default. Each
 turn of :meth:`ObjectCheck.reconcile` does the first of these that applies:
 
 1. The next page of a *quick* check: after an election, or after a reader has missed an object.
@@ -13,15 +13,14 @@ turn of :meth:`ObjectCheck.reconcile` does the first of these that applies:
 
 ``quorumlog cluster check-objects`` calls :meth:`ObjectCheck.check` for all pages.
 
-A partition's *catalog* lists its objects in the bucket. An object is *lost* if it is missing,
-damaged or archived. The check repairs nothing: it logs and counts such objects. The *keys* are the
-names of encryption keys. ``BucketIdentity`` gets them from here, so that a node which lacks a key
-in use is found out. It also tells whether this node's bucket is *confirmed* to be the cluster's,
-without which nothing is checked.
+An object is *lost* if it is missing, damaged or archived. The check repairs nothing: it logs and
+counts such objects. The *keys* are the names of encryption keys. ``BucketIdentity`` gets them from
+here, so that a node which lacks a key in use is found out. It also tells whether this node's bucket
+is confirmed to be the cluster's, without which nothing is checked.
 
-A node that lacks a key in use is *unfit*: ``holders.py`` transfers its leaderships of partitions
-with objects to replicas that are not. The controller runs ``reconcile`` among its periodic
-reconcilers, and ``node_metrics.py`` calls ``count_lost`` for the metric of lost objects.
+A node that lacks a key in use is unfit: ``holders.py`` transfers its leaderships of partitions with
+objects to replicas that are not. The controller runs ``reconcile`` among its periodic reconcilers,
+and ``node_metrics.py`` calls ``count_lost`` for the metric of lost objects.
 """
 
 from collections.abc import Iterator

@@ -3,10 +3,8 @@
 It lists their folder for the sizes, and reads the head of each object, whose checksum is in the
 catalog. Of the records, it reads only those that a reader has found damaged.
 
-The *catalog* of a partition lists its objects in *pages*, by default of 64 each. All pages but the
-newest are objects in the bucket too, and the newest is ``catalog.recent``. An ``Extent`` is the
-entry of one object in a page. Each cluster has a *folder* in the bucket, and a restored cluster can
-also list objects in that of an earlier one. A *key* here is the name of an encryption key.
+Each cluster has a *folder* in the bucket, and a restored cluster can also list objects in that of
+an earlier one. A *key* here is the name of an encryption key.
 
 A node calls :func:`check_page` one page at a time (``tiering/object_check.py``), in its
 background check and for ``quorumlog cluster check-objects``.

@@ -10,11 +10,10 @@ evidence do, in this order:
 3. The nodes that pass this test may still differ, for example before the first upload. Then the
    bucket is right if most of them have announced themselves in it.
 
-An *announcement* is a small object that a node writes to its bucket, with a token that is new for
-each start. The *catalog* of a partition lists its objects, and is known only while the partition
-has a leader. A node waits for the catalogs before it announces itself, so that it writes nothing to
-a bucket that they show to be wrong. ``identity.py`` collects the reports of the other nodes, and
-calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
+The catalog of a partition is known only while the partition has a leader. A node waits for the
+catalogs before it announces itself, so that it writes nothing to a bucket that they show to be
+wrong. ``identity.py`` collects the reports of the other nodes, and calls :meth:`Recognition.judge`
+until the verdict is that the bucket is right.
 
 A node is *confirmed* once its verdict is that its bucket is right. Only a confirmed node uploads or
 deletes objects.

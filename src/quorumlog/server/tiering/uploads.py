@@ -5,21 +5,17 @@ The *local retention* of a topic says which records need not stay on the disks. 
 1. The replica seals the active segment, because only sealed segments can leave a disk.
 2. The leader uploads the batches before the stable offset as objects, with gaps in the place of
    aborted ones. So every record in an object is committed, whatever the flags of its batch are.
-3. One command adds the objects to the *catalog*, the replicated list of the partition's objects,
-   and moves the start of the local logs. Only then do the replicas remove their segments.
+3. One command adds the objects to the catalog, and moves the start of the local logs. Only
+   then do the replicas remove their segments.
 
 Deletion takes the reverse order: first a command, then the objects. So a crash or a new leader can
 leave objects that no catalog lists, but never a catalog whose objects are missing. An upload that
 was given up may still arrive after the removal, so each removal is repeated once.
 
-Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's *turn*
+Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's turn
 (:mod:`quorumlog.server.tiering.small_uploads`), or if the disk is short of space.
 
-The catalog itself has only the newest objects (``recent``). Older ones are listed in *pages*, which
-are stored in the bucket too. *Erasure* (:mod:`.erasure`) writes objects again without the records
-that cleanup ``scavenge`` has deleted, which gives the catalog a new *generation*. The *holders* of
-a partition are the nodes with its replicas. A replica is ``serving`` if it leads, and has applied
-all that was committed before its term.
+A replica is ``serving`` if it leads, and has applied all that was committed before its term.
 """
 
 import asyncio

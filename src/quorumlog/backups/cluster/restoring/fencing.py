@@ -4,8 +4,7 @@ The tokens of a lock grow only within its cluster. In another cluster, the same 
 lower tokens than the topic has seen, and the topic would refuse every holder for ever.
 
 So ``topic restore`` passes each batch and the snapshot of the state through :class:`TokenLimit`. A
-*fencing token* is the number that a lock gives to its holder. A partition remembers the highest one
-that it has seen, and refuses writes with a lower one.
+partition remembers the highest token that it has seen, and refuses writes with a lower one.
 """
 
 from dataclasses import replace

@@ -4,11 +4,8 @@ Since release 0.4 the manifest says so. A backup of release 0.3 has no records f
 and only the states of its partitions show that they existed.
 
 ``quorumlog cluster backups`` uses this for the state of each backup. For a backup of release 0.3,
-it reads the *catalog* of each partition from the copied log. The catalog lists the objects, so the
-backup lacks the records from the catalog's start up to the start of that log.
-
-A *manifest* describes one backup. It has an entry for the log of each Raft group, in which
-``start.next_offset`` is the first offset of the copied log.
+it reads the catalog of each partition from the copied log. The backup lacks the records from the
+catalog's start up to the start of that log.
 """
 
 from collections.abc import Sequence

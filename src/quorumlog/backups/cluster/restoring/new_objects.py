@@ -3,15 +3,9 @@
 All nodes of a partition do this by themselves, possibly at the same time. They get the same names
 and the same catalog, because even the encryption depends only on the key and the content.
 
-The *history* is the records that were in object storage. The restore has them as *pieces*: objects
-from the backup or from the old bucket. Each piece becomes one new object, and the new *catalog*
-lists them. A piece is stored as it is, unless it needs another key or reaches into the local log.
-Where records are lacking after a piece, a further object holds a *gap*: a batch that takes their
-offsets, and has no records.
-
-An object is a *head*, which names its key and lists its *blocks* of batches, and these blocks. An
-*extent* describes one object or block. The catalog holds the extents of the newest objects, and the
-older ones are in *pages* in the bucket.
+The history, the records that were in object storage, comes as pieces. Each piece becomes one new
+object, and the new catalog lists them. A piece is stored as it is, unless it needs another key or
+reaches into the local log. Where records are lacking after a piece, a further object holds a gap.
 
 ``node.py`` calls :func:`write_objects` at the end of a restore, for each partition that has pieces
 and a replica on its node.

@@ -1,6 +1,6 @@
 """Restores one node of a new cluster from the backups of a cluster (``quorumlog cluster restore``).
 
-1. It reads the metadata at the chosen time, the *point*, and surveys each partition. Nothing is
+1. It reads the metadata at the chosen point, and surveys each partition. Nothing is
    written yet, so it can refuse here if records are lacking.
 2. It downloads all logs into a temporary folder.
 3. It treats that folder as the backup of one node, and restores it
@@ -10,12 +10,11 @@
    If no bucket is named, the logs keep their lists of the old cluster's objects instead.
 5. It builds the key indexes, and the directory gets its name. Until then, no node can start on it.
 
-Every node does all this by itself, and computes the same batches from the backups and the *plan*,
+Every node does all this by itself, and computes the same batches from the backups and the plan,
 which the operator passes to each. So the nodes start with equal replicas, and copy nothing from
 each other.
 
-This runs in the process of the command, not in a node. ``to_directory.py`` uses it too. A *piece*
-is one object with records that were in object storage, and so come before the downloaded log. A
+This runs in the process of the command, not in a node. ``to_directory.py`` uses it too. A
 :class:`Point` has the last backup that had ended by its time (``earlier``), and the backups that it
 needs for the rest (``later``). Without ``later``, the result is exactly one backup.
 """
@@ -303,7 +302,7 @@ def _add_catalog(
 ) -> None:
     """Append the command that tells what became of the records before the log.
 
-    The *catalog* lists their objects in the new bucket. None: no objects were written.
+    ``catalog`` lists their objects in the new bucket. None: no objects were written.
     """
     config = _log_config(settings, keys)
     # The command repeats the state of the partition, so the log is replayed for it first.

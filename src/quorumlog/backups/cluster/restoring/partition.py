@@ -1,14 +1,14 @@
 """Decides what a restore makes of one partition: its local log, and the objects before it.
 
 Both the restore of a cluster and that of a topic use this. For a partition without object storage,
-the result is only the log at the restore's time, the *point*. Otherwise it has three ranges::
+the result is only the log at the point of the restore. Otherwise it has three ranges::
 
     offsets   0 ......... first_offset ............ log.start ............ log.end
               deleted     the history, in pieces    the local log
                           -> to the new bucket      -> to the disks
 
-A *piece* is one object with old records, from a backup or from the old bucket. A *hole* is a range
-of the history that no piece has. The *catalog* in the log tells which records were in objects.
+A *hole* is a range of the history that no piece has. The catalog in the log tells which records
+were in objects.
 
 The local log is one that a node has had at the point, so it needs no more disk space than the
 original. For a point between two backups, that log may exist only in objects of the later one. Then
@@ -18,10 +18,6 @@ Further terms:
 
 - A *copy* (``LogEntry``) is the log as one backup has it. ``log.base`` is the copy with which the
   restored log begins, and ``log.is_base_later`` says that it is from a backup after the point.
-- A *start command* moves the start of the local log after an upload or a deletion. It carries the
-  catalog.
-- An *erasure* rewrites objects without the records of deleted keys. The *generation* of a catalog
-  tells whether that has happened since an earlier catalog.
 - A ``Boundary`` is the place between two batches. An *origin* is a boundary at which the local log
   could begin.
 """

@@ -24,11 +24,6 @@ There are three cases for each log:
 
 In each case the result is a log that the partition really had at some time. This module does not
 make different logs agree with each other: :mod:`quorumlog.backups.repair` does that afterwards.
-
-A *manifest* describes one backup, with a ``LogEntry`` for each copy. A copy consists of *chunks*,
-which are runs of consecutive batches. Its *uploads* are the older records, which were in object
-storage. A *command* is a batch without records that changes the state of a Raft group. A *gap* is a
-batch that takes the place of removed batches.
 """
 
 from bisect import bisect_right

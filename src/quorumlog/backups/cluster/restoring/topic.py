@@ -13,9 +13,7 @@ each replica gets the log itself:
 On the way, the batches lose the ids of their producers, and fencing tokens may be lowered. Both
 belong to the cluster that was backed up, and so do Kafka's transactions (:mod:`.transactions`).
 
-This code runs in the process of the command, as a client of the cluster. The *point* is the time to
-which the topic is restored, with the backups that cover it. A *catalog* lists the objects that a
-partition has in object storage.
+This code runs in the process of the command, as a client of the cluster.
 """
 
 import asyncio

@@ -12,10 +12,7 @@ location has these objects, where GROUP is the number of a Raft group:
 ``damaged/ID/NAME``        empty: a part was found to be damaged, so the next backup replaces it
 =========================  =====================================================================
 
-A *part* is some bytes that a backup has stored, such as a run of batches or a snapshot. ``Stored``
-refers to one, and a *manifest* names the parts of one backup. If a partition has records in object
-storage, the backup has *copies* of those objects. The manifest names only *lists* of these copies,
-which are parts too. An ID begins with the time at which its backup started, so IDs sort by age.
+An ID begins with the time at which its backup started, so IDs sort by age.
 
 A backup uses only objects of the one before it, and newer ones. So the oldest backup that is kept
 tells which older objects are needed. Objects with other names are never changed.

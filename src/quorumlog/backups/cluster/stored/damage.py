@@ -3,13 +3,8 @@
 New backups use the objects of old ones, possibly for years. So each backup reads a share of them
 again, and ``--verify`` reads all. Both leave a mark in the location for what they find.
 
-A *part* is an object, or a range of an object, that a manifest names. Its *mark* is an empty object
-whose name says that the part is damaged. The next backup copies the batches of a marked part again,
-and a restore to a time prefers backups without one.
-
-The *location* is the bucket or folder that has the backups, and an ``Archive`` reads and writes it.
-A *manifest* describes one backup. A ``Stored`` is the reference to a part, with its size and its
-checksum.
+The *mark* of a part is an empty object whose name says that the part is damaged. The next backup
+copies the batches of a marked part again, and a restore to a time prefers backups without one.
 """
 
 import zlib

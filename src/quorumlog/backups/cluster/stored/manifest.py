@@ -12,12 +12,7 @@ everything that the backup needs, also what earlier backups have written::
             ObjectCopy   Stored: the copy of one object
 
 A *part* is what one :class:`Stored` names: a whole object in the backup's location, or a range of a
-*pack*, which joins many small parts.
-
-A backup copies the logs in several *passes*, each of which adds what has arrived since the one
-before. A *chunk* is a part with consecutive batches of one log. A *mark* is an empty object which
-says that a part is damaged. The *catalog* of a partition lists its objects in the nodes' object
-storage, and an *erasure* writes such objects again without their deleted records.
+*pack*, which joins many small parts. A *chunk* is a part with consecutive batches of one log.
 
 A manifest is stored as JSON in gzip, whose checksum covers it. The fields of the dataclasses become
 keys, and the named tuples become arrays. So the names of the first and the order of the second are

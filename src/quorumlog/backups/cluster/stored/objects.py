@@ -7,10 +7,7 @@ of COMMAND batches, and so is encrypted in the same way.
 The copies from object storage have another format
 (:mod:`quorumlog.server.partition.bucket.objects`).
 
-A *part* is the unit in which a backup of a cluster is stored: a whole object in the backup's
-location, or a range of one. Taking a backup encodes the parts, and a restore decodes them. A
-``Boundary`` is the place between two batches of a log. A *gap* is a batch without records that
-takes the place of batches which compaction has removed.
+Taking a backup encodes the parts, and a restore decodes them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -5,8 +5,7 @@ Usually it is the backup's copy of the object. Where the backup has no copy, as 
 release 0.3, the original may still be in the bucket that the operator names. :class:`Piece` lets
 the restore treat both alike.
 
-The *head* of an object lists its *blocks*, which contain the batches. The *catalog* of a partition
-lists its objects, in *pages*. ``restoring/partition.py`` chooses the pieces that a restore uses.
+``restoring/partition.py`` chooses the pieces that a restore uses.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -17,10 +17,8 @@ The manifest marks that copy, and step 4 is skipped.
 During step 2 it saves its progress regularly, so that the next backup can continue if this one
 fails.
 
-This code runs in the caller's process, and reads from the nodes over the network. The *archive* is
-the location of the backups. The *manifest* describes one backup, and names its *parts*: the stored
-runs of batches, snapshots and objects. A *pack* is one object that joins many small parts. A
-``group`` in the code is the number of a Raft group.
+This code runs in the caller's process, and reads from the nodes over the network. A ``group`` in
+the code is the number of a Raft group.
 """
 
 import asyncio

@@ -5,9 +5,8 @@ harm either: the copy is then like a follower that has not compacted its beginni
 begin again if it may have missed a tombstone, because it would keep the older record of that key.
 The same holds for the abort of one of Kafka's transactions, whose batches it would keep.
 
-A copy consists of *chunks*, which are stored runs of batches, and a snapshot of the state. Each
-pass of a backup calls :meth:`LogCopy.update`, which appends chunks. A *tombstone* is a record that
-deletes its key, and which compaction removes after a while.
+A copy consists of chunks and a snapshot of the state. Each pass of a backup calls
+:meth:`LogCopy.update`, which appends chunks.
 
 The passes are in ``backup.py``, which repeats them over all logs until one pass is short. Its
 function ``read(index, wants_state)`` asks a node for the batches from ``index`` on, or with True

@@ -1,12 +1,10 @@
 """Copies the objects that one partition has in object storage into a backup.
 
 Each pass of a backup calls :meth:`ObjectCopies.update` after it has copied the partition's log. The
-partition's *catalog* lists the *originals*, in pages. An *erasure* rewrites originals without their
-deleted records, and gives the catalog a new *generation*.
+*originals* are the objects that the partition's catalog lists.
 
-A *pass* is one round of a backup over all Raft groups. An *extent* is the catalog's entry for one
-original, with its offsets, size and checksum. The manifest of a backup does not name each copy, but
-*lists* of copies, which :meth:`ObjectCopies.save` writes.
+The manifest of a backup does not name each copy, but *lists* of copies, which
+:meth:`ObjectCopies.save` writes.
 
 A copy has the format of the bucket, and the encryption key of the backup. If the original has that
 key too, a node checks it, and the *store* (the service that has the bucket) copies it. Otherwise a

@@ -3,10 +3,9 @@
 A backup has a part for each partition that has changed. With an object for each of them, the
 requests to the bucket would grow with partitions and time, however little was written.
 
-A *part* is a piece of the copy of one log, and a ``Stored`` is the reference to it, which the
-*manifest* of the backup lists. A backup also refers to the parts of earlier backups, so a pack
-stays as long as one of its parts is in use. ``backup.py`` has one :class:`Packer` for each backup,
-and calls :func:`repack` before it copies new batches.
+A backup also refers to the parts of earlier backups, so a pack stays as long as one of its parts is
+in use. ``backup.py`` has one :class:`Packer` for each backup, and calls :func:`repack` before it
+copies new batches.
 """
 
 import asyncio

@@ -2,16 +2,14 @@
 
 That command may have neither the credentials of the bucket nor the keys of the nodes. So a node
 lists the objects for it, and then either checks an object, so that the command can have the store
-copy it unchanged, or returns its decrypted *blocks*. The blocks bypass the cache, so that a backup
+copy it unchanged, or returns its decrypted blocks. The blocks bypass the cache, so that a backup
 does not evict those of consumers.
 
-The command sends the partition's *catalog*, which lists the objects, with each request, because a
-deleted topic has no open replica that would know it.
+The command sends the partition's catalog with each request, because a deleted topic has no open
+replica that would know it.
 
 ``api/backup_service.py`` calls this for ``ListObjects`` and ``ReadObject``, and turns
-``UNREADABLE`` into a response that names the failure. An object is a *head*, which lists its
-blocks, followed by the blocks of batches. An *extent* has the offsets, size and checksum of an
-object or a block. A *page* is a part of the catalog's list.
+``UNREADABLE`` into a response that names the failure.
 """
 
 from collections.abc import Callable
