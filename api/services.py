@@ -90,7 +90,7 @@ class Services(MethodTable):
             relay,
             self.tables.prepare_deletion,
             self.tables.has_shared_group,
-            broker.tables.group_readers,
+            partial(relay.group_readers, broker.tables),
         )
         topics = TopicAdmin(broker, guard)
         self.add(TABLES, self.tables)

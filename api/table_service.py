@@ -141,7 +141,6 @@ class TableService:
         self._writes = CallGroups(_write_all, _SHARED_REQUESTS)
         self._queue = tables.queue_of
         self._epochs = KnownEpochs()
-        tables.list_keys = self._list
 
     async def Get(self, request: pb.GetRequest, caller: Caller) -> pb.GetResponse:
         return await self._get(request)

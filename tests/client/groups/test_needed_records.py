@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from quorumlog import TopicConfig, Unavailable, UnsafeChange
+from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.cleaning import compaction
 from quorumlog.server.cleaning.retention import RetentionConfig
 from quorumlog.server.kafka.groups import limits
@@ -49,12 +50,11 @@ async def finish(client, kind):
         return [offset for offset, _ in await drain(queue, 5)]
 
 
-def hide_tables(cluster, monkeypatch):
-    async def unavailable(request):
+def hide_tables(monkeypatch):
+    async def unavailable(relay, tables, request):
         raise Unavailable("no leader")
 
-    for node in cluster.nodes.values():
-        monkeypatch.setattr(node.broker.tables, "list_keys", unavailable)
+    monkeypatch.setattr(LeaderRelay, "_list_keys", unavailable)
 
 
 @pytest.mark.parametrize("kind", ["group", "queue"])
@@ -110,7 +110,7 @@ async def test_a_group_that_cannot_be_asked_holds_up_only_changes_of_dead_letter
     cluster, client, monkeypatch
 ):
     await reject_all(client, "group")
-    hide_tables(cluster, monkeypatch)
+    hide_tables(monkeypatch)
     assert await client.delete_before("in", 0, 5) == 5
     await client.delete_topic("in")
     with pytest.raises(Unavailable, match=r"may have redriven.*quorumlog-group\.g"):
@@ -192,7 +192,7 @@ async def test_a_tombstone_waits_while_a_group_cannot_be_asked(cluster, client, 
     await run(client)
     await client.create_topic("orders", config=COMPACTED)
     with monkeypatch.context() as patches:
-        hide_tables(cluster, patches)
+        hide_tables(patches)
         await delete_tea(client)
         await asyncio.sleep(ENOUGH_S)
         assert await has_tombstone(client)

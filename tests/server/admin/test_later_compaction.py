@@ -3,6 +3,7 @@
 import pytest
 
 from quorumlog import Unavailable, UnsafeChange
+from quorumlog.server.broker.leader_relay import LeaderRelay
 from support.coordinators import on_nodes
 from support.group_members import fill
 from support.group_work import run
@@ -34,13 +35,13 @@ async def test_the_topic_of_a_queue_is_compacted_only_with_force(cluster, client
 
 @on_nodes(1)
 async def test_compaction_waits_for_a_queue_that_cannot_be_asked(cluster, client, monkeypatch):
-    async def unavailable(request):
+    async def unavailable(relay, tables, request):
         raise Unavailable("no leader")
 
     await fill(client, "in", 1, 2)
     async with client.queue("in", "jobs") as queue:
         await queue.open()
-    monkeypatch.setattr(cluster.nodes["n1"].broker.tables, "list_keys", unavailable)
+    monkeypatch.setattr(LeaderRelay, "_list_keys", unavailable)
     with pytest.raises(Unavailable, match=r"quorumlog-queue\.jobs.*--force"):
         await client.alter_topic("in", cleanup="compact")
 

@@ -25,6 +25,10 @@ from sim.membership import StaticMembership, member
 from sim.process import Process
 
 
+async def no_groups_behind(offsets):
+    return {}
+
+
 class NoPeers(PeerCalls):
     def send(self, *message: object) -> None: ...
 
@@ -71,6 +75,7 @@ def test_a_bug_in_a_task_of_the_controller_is_reported_and_not_retried() -> None
             key_stores=SimKeyStores(random.Random(1)),
             index_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
             compaction_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
+            groups_behind=no_groups_behind,
         )
         controller._local_replicas.reconcile = broken
         await controller.start("cluster", Members((node,)))
@@ -110,6 +115,7 @@ def make() -> Controller:
         key_stores=SimKeyStores(random.Random(1)),
         index_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
         compaction_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
+        groups_behind=no_groups_behind,
     )
 
 

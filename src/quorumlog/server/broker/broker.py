@@ -40,7 +40,6 @@ class Broker(ReadWriteBroker, ReadStatusBroker, AdminBroker):
             ),
             propose=self.propose_metadata,
         )
-        controller.find_groups_with(lambda offsets: self.tables.group_readers().behind(offsets))
 
     # Only backups need the next parts, and import them.
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog._base.runtime.tasks import Tasks
 from quorumlog._shared.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
@@ -30,6 +30,7 @@ from quorumlog.log.format.compression import readable_methods
 from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_search import LeaderSearch
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders
@@ -39,6 +40,7 @@ from quorumlog.server.broker.response_memory import (
 )
 from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.broker.roles.writes import ReadWriteBroker
+from quorumlog.server.broker.tables import NodeTables
 from quorumlog.server.broker.translation import NO_METHODS, translated
 from quorumlog.server.partition.values import (
     At,
@@ -50,6 +52,9 @@ from quorumlog.server.partition.values import (
     Start,
 )
 from quorumlog.types import VersionedRecord
+
+if TYPE_CHECKING:
+    from quorumlog.server.groups.readers import GroupReaders
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
@@ -393,6 +398,30 @@ class LeaderRelay:
             return ProduceAck(answer.base_offset, answer.timestamp_ms)
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id, doubt=Doubt())
+
+    def group_readers(self, tables: NodeTables) -> "GroupReaders":
+        """The way to the tables of all groups and queues. ``tables`` are those of this node."""
+        from quorumlog.server.groups.readers import GroupReaders  # few directories need it
+
+        return GroupReaders(self._broker.known_metadata, partial(self._list_keys, tables))
+
+    async def _list_keys(
+        self, tables: NodeTables, request: table_pb2.ListRequest
+    ) -> table_pb2.ListResponse:
+        topic_id = self._broker.metadata.topic_id(request.table)
+        request.direct, request.topic_id = True, topic_id
+
+        async def locally() -> table_pb2.ListResponse:
+            server = await tables.served(request.table, topic_id)
+            return await server.list(request)
+
+        return await self.at_leader(
+            request.table,
+            0,
+            locally,
+            lambda address, limit_s: self._calls.call(address, "List", request, limit_s),
+            topic_id,
+        )
 
     async def at_leader(
         self,

@@ -89,7 +89,6 @@ if TYPE_CHECKING:
     from quorumlog.server.groups.ports import Layout
     from quorumlog.server.groups.queue_server import QueueServer
     from quorumlog.server.groups.read_ahead import ReadAhead
-    from quorumlog.server.groups.readers import GroupReaders, ListKeys
     from quorumlog.server.groups.stores.moving import Arrival, AskSharedTable
     from quorumlog.server.groups.stores.shared import SharedGroups
     from quorumlog.server.groups.stores.store import GroupStore
@@ -160,8 +159,6 @@ class NodeTables:
         self._append_moving = append_moving
         self._propose = propose
         self._deleting: set[RaftGroupId] = set()
-        self.list_keys: ListKeys | None = None
-        """The Table service sets this."""
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
         self._find: FindAtLeader | None = None
@@ -462,17 +459,6 @@ class NodeTables:
         if table not in self._queues:
             raise InvalidArgument(f"the name of a queue's table must begin with {QUEUE_TABLE!r}")
         return self._queues[table]
-
-    def group_readers(self) -> "GroupReaders":
-        """The way to the tables of all groups and queues, wherever they are."""
-        from quorumlog.server.groups.readers import GroupReaders
-
-        async def list_keys(request: pb.ListRequest) -> pb.ListResponse:
-            if self.list_keys is None:
-                raise Unavailable("the server has not started yet")
-            return await self.list_keys(request)
-
-        return GroupReaders(self._known_metadata, list_keys)
 
     # -- the topics of groups ------------------------------------------------------------------
 

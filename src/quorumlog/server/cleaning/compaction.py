@@ -101,6 +101,7 @@ class CompactionReconciler:
         ages: PartitionAges,
         interval_s: float,
         on_committed: Callable[[], None],
+        groups_behind: GroupsBehind,
         erases_objects: Callable[[], bool],
         unscavenged_objects: Callable[[RaftGroupId], Sequence[Extent]],
     ) -> None:
@@ -108,6 +109,7 @@ class CompactionReconciler:
         Args:
             on_committed: is called when a proposed command has its outcome, also after a failure.
                 It triggers this node's local compaction.
+            groups_behind: finds the consumer groups and queues that still need tombstones.
             erases_objects: whether the cluster's feature level lets cleanup ``scavenge`` reach
                 the bucket (:mod:`.erasure`).
             unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
@@ -126,17 +128,13 @@ class CompactionReconciler:
         self._decided: list[Deletion] = []
         """The decisions of the present call. They wait until this node has confirmed that its copy
         of the topics' settings is current, so that no outdated setting deletes records."""
-        self._groups_behind: GroupsBehind | None = None
+        self._groups_behind = groups_behind
         self._releases: dict[RaftGroupId, _Release] = {}
         """Those of the present call. One survey of the groups serves them all."""
         self._next_survey_s: dict[RaftGroupId, float] = {}
         """For the partitions whose tombstones a group has held back."""
         self._reported: set[RaftGroupId] = set()
         """The partitions whose overdue tombstones the log has reported."""
-
-    def find_groups_with(self, groups_behind: GroupsBehind) -> None:
-        """The broker calls this, because it serves the tables of the groups."""
-        self._groups_behind = groups_behind
 
     # These two are imported at their first use, because most nodes have no transactions.
 
@@ -344,7 +342,7 @@ class CompactionReconciler:
         """Decide on the tombstones that are due in this call. Returns whether any are released."""
         releases, self._releases = self._releases, {}
         behind: Mapping[RaftGroupId, Sequence[str]] = {}
-        if releases and self._groups_behind is not None:
+        if releases:
             try:
                 offsets = {at: release.offset for at, release in releases.items()}
                 behind = await self._groups_behind(offsets)

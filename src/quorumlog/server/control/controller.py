@@ -46,7 +46,7 @@ from quorumlog.replication.core.ready import Event, LeaderChanged, Unquiesced
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
-from quorumlog.server.cleaning.compaction import CompactionReconciler
+from quorumlog.server.cleaning.compaction import CompactionReconciler, GroupsBehind
 from quorumlog.server.cleaning.local_compaction import LocalCompactionReconciler
 from quorumlog.server.cleaning.lone_clock import ClockState, LoneClock
 from quorumlog.server.cleaning.retention import RetentionConfig, RetentionReconciler
@@ -147,6 +147,7 @@ class Controller:
         key_stores: KeyStores,
         index_executor: Executor,
         compaction_executor: Executor,
+        groups_behind: GroupsBehind,
         tiering: TieringConfig | None = None,
     ) -> None:
         """Nothing runs before :meth:`start`.
@@ -160,6 +161,7 @@ class Controller:
             key_stores: the stores of the key indexes.
             index_executor: builds the key indexes, and does nothing else.
             compaction_executor: compacts partitions, and does nothing else.
+            groups_behind: finds the consumer groups and queues that still need tombstones.
             tiering: the bucket for old records; None: there is none.
             can_accept: whether this process has a file descriptor for another connection.
             require_level: makes the releases before a feature level refuse this node's directory.
@@ -194,7 +196,7 @@ class Controller:
         self._create_loops(retention, balance)
         self._create_proposer(require_level)
         self._create_local_replicas(capacity, index_executor)
-        self._create_cleanup(retention, compaction_executor)
+        self._create_cleanup(retention, compaction_executor, groups_behind)
         self._create_partition_duties()
         self._calm_s = balance.calm_s
         if self.has_bucket or not host.is_alone:
@@ -313,7 +315,9 @@ class Controller:
             remembered_batches(config, segment_bytes, is_disk_full=self._host.space.is_low),
         )
 
-    def _create_cleanup(self, retention: RetentionConfig, compaction_executor: Executor) -> None:
+    def _create_cleanup(
+        self, retention: RetentionConfig, compaction_executor: Executor, groups_behind: GroupsBehind
+    ) -> None:
         """Create the parts that delete and compact old records, and trim the metadata's log."""
         self._retention = RetentionReconciler(
             node_id=self.node_id,
@@ -334,6 +338,7 @@ class Controller:
             ages=self._retention.ages,
             interval_s=retention.interval_s,
             on_committed=self._local_compaction_loop.trigger,
+            groups_behind=groups_behind,
             erases_objects=lambda: self.metadata.has_level(LEVEL_0_4),
             unscavenged_objects=lambda group: self._uploads.unscavenged_objects(group),
         )
@@ -345,7 +350,6 @@ class Controller:
             config=retention,
         )
         self.purge_waits_for = self._compaction.purge_waits_for
-        self.find_groups_with = self._compaction.find_groups_with
         self._host.clean_points.on_awaited = self._local_compaction_loop.trigger
         self._host.clean_points.on_emptied = self._replica_loop.trigger
         self._trimming = LogTrimming(

@@ -13,7 +13,7 @@ The functions at the end are steps that ``Node`` and ``LocalNode`` both take aro
 
 import os
 import random
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -36,6 +36,7 @@ from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.replica import Replica
 from quorumlog.server.broker.broker import Broker
+from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.cleaning.retention import RetentionConfig
 from quorumlog.server.control.controller import Controller
 from quorumlog.server.control.key_indexes import KeyStores
@@ -44,7 +45,7 @@ from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.node.config import DEFAULT_OBJECT_CACHE_BYTES, NodeConfig
 from quorumlog.server.node.storage import mark_bucket_used
 from quorumlog.server.partition.bucket.storage import TieringConfig
-from quorumlog.types import NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -207,10 +208,18 @@ class NodeCore:
             key_stores=resources.key_stores,
             index_executor=resources.executors.key_index,
             compaction_executor=resources.executors.compaction,
+            groups_behind=self._groups_behind,
             tiering=config.tiering,
         )
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(self.host, self.controller)
+        self._relay = LeaderRelay(self.broker, calls)
+
+    async def _groups_behind(
+        self, offsets: Mapping[RaftGroupId, int]
+    ) -> dict[RaftGroupId, list[str]]:
+        """The controller asks this, and is made before the broker that serves the groups."""
+        return await self._relay.group_readers(self.broker.tables).behind(offsets)
 
     def scrub(self, stack: AsyncExitStack, bytes_s: int) -> None:
         """Check the logs for corruption at ``bytes_s`` bytes per second, until ``stack`` closes."""
