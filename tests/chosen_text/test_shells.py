@@ -25,7 +25,7 @@ from quorumlog._base.quoting import command_line, shell_word
 from quorumlog._base.runtime.metrics import Samples
 from quorumlog.api.admin import open_transactions
 from quorumlog.cli import completion
-from quorumlog.cli.connect import CliContext
+from quorumlog.cli.connect import CliContext, destination
 from quorumlog.cli.main import cli
 from quorumlog.cli.output import print_error
 from quorumlog.client.routing.advice import advise_in_python
@@ -40,7 +40,7 @@ SHELLS = {"bash": ["--norc"], "zsh": ["-f"], "fish": ["--no-config"]}
 # A completion is computed by the test's process, because starting Python for each takes too long.
 _SCRIPT = r"""#!/bin/sh
 if [ -n "$_QUORUMLOG_COMPLETE" ]; then
-    printf '%s\0' "$@" >"$HOME/request"
+    printf '%s\0' "$COMP_WORDS" "$COMP_CWORD" >"$HOME/request"
     cat "$HOME/response"
 else
     printf '%s\0' "$@" END >>"$HOME/arguments"
@@ -194,10 +194,13 @@ def completing(shell, home, groups, monkeypatch):
 
     def respond():
         while request := (home / "request").read_bytes().decode():
-            lines = []
+            words, cursor, _ = request.split("\0")
+            monkeypatch.setenv("COMP_WORDS", words)
+            monkeypatch.setenv("COMP_CWORD", cursor)
+            response = ""
             with suppress(Exception):
-                lines = completion._response(root, shell, *request.split("\0")[:-1])
-            (home / "response").write_bytes("\n".join([*lines, ""]).encode())
+                response = completion._response(root, shell) + "\n"
+            (home / "response").write_bytes(response.encode())
 
     thread = threading.Thread(target=respond, daemon=True)
     thread.start()
@@ -211,7 +214,7 @@ def completing(shell, home, groups, monkeypatch):
 @contextmanager
 def terminal_of(shell, home):
     """Yield a function that types keys and Enter, and returns the arguments of the command."""
-    (home / "setup").write_text(completion._SCRIPTS[shell])
+    (home / "setup").write_text(completion._completer(cli, shell).source())
     terminal, side = pty.openpty()
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), side)
     # Fish needs a controlling terminal, which a new session gets by opening one.
@@ -240,13 +243,12 @@ def terminal_of(shell, home):
 def test_tab_completes_each_text_as_one_argument_or_not_at_all(shell, home, monkeypatch):
     groups = []
     with completing(shell, home, groups, monkeypatch), terminal_of(shell, home) as enter:
-        for text in ARGUMENTS:
-            groups[:] = [text[:300] if text == LONG else text]
-            is_home = shell == "fish" and text.startswith("~")
-            offered = groups if text.isprintable() and not is_home else []
-            as_argument = [] if text.startswith("-") else offered
+        plain = ["plain", "team/app-1.x_y+z", "größe日本", LONG[:300]]
+        for text in sorted({*ARGUMENTS, *plain, "a,b"} - {LONG}):
+            groups[:] = [text]
+            offered = groups if text in plain else []
             for line, expected in {
-                "group describe \t": ["group", "describe", *as_argument],
+                "group describe \t": ["group", "describe", *offered],
                 "group describe -- \t": ["group", "describe", "--", *offered],
                 "consume t --group=\t": ["consume", "t", "--group=" + "".join(offered)],
             }.items():
@@ -258,32 +260,25 @@ def test_tab_continues_a_name_that_is_partly_typed(shell, home, monkeypatch):
     groups = []
     with completing(shell, home, groups, monkeypatch), terminal_of(shell, home) as enter:
         for keys, *groups[:] in [
-            ("bil\t", "billing;touch marker"),
-            ("billing\\;t\t", "billing;touch marker"),
-            ("'bil\t", "billing;touch marker $HOME"),
-            ('"bil\t', "billing;touch marker"),
-            ("'a b'\t", "a b;touch marker"),
-            ("team:a\t", "team:app=1;touch marker"),
-            ("user@h\t", "user@host;touch marker"),
-            ("k=\t", "k=v;touch marker"),
-            ("a\t1\t", "a;touch marker 1", "a;touch marker 2"),
+            ("bil\t", "billing", "billing;touch marker"),
+            ("'bil\t", "billing", "billing';touch marker;'"),
+            ('"bil\t', "billing", "billing$(touch marker)"),
+            ("a\t1\t", "a.b.1x", "a.b.2x"),
+            # The text after a colon or an equals sign is not a name of its own.
+            ("team:a\t", "team:a", "team:a;touch marker", "app"),
+            ("k=\t", "k=", "k=v;touch marker", "v"),
         ]:
             assert enter(f"quorumlog group describe {keys}") == [["group", "describe", groups[0]]]
 
 
-@pytest.mark.parametrize(
-    ("typed", "replaced", "group", "inserted"),
-    [
-        ("a\\", "a\\", "a;touch marker", ["a\\;touch\\ marker"]),
-        ('"$', "$", "$(touch marker)", []),
-        ('"a', "a", "a$(touch marker)", []),
-        ("'", "", "';touch marker;'", []),
-        ("a", None, "a;touch marker", ["a\\;touch\\ marker"]),
-    ],
-)
-def test_bash_gets_nothing_that_the_typed_text_would_make_a_command(
-    typed, replaced, group, inserted, home, monkeypatch
-):
-    monkeypatch.setitem(completion._NAMES, "GROUP", lambda context: [group])
-    line = f"quorumlog group describe {typed}"
-    assert completion._response(copy.deepcopy(cli), "bash", line, replaced) == ["plain", *inserted]
+@pytest.mark.slow
+def test_tab_asks_the_server_that_the_line_names(shell, home, monkeypatch):
+    asked = []
+    with completing(shell, home, [], monkeypatch), terminal_of(shell, home) as enter:
+        monkeypatch.setitem(
+            completion._NAMES, "GROUP", lambda it: asked.append(destination(it)[0]) or ["billing"]
+        )
+        for option in ("--server a.invalid:1", "--server=a.invalid:1", "--server '[::1]:1'"):
+            [arguments] = enter(f"quorumlog group describe {option} \t")
+            assert arguments[-1] == "billing"
+            assert asked.pop() == [option[len("--server ") :].strip("'")]

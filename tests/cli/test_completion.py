@@ -118,6 +118,13 @@ def test_a_shell_completes_commands_options_files_and_names(shell, server, envir
     assert found == list(expected.values())
 
 
+def as_from_bash(line):
+    """Return the variables that the script for bash sets, with the cursor at the end."""
+    words = ["quorumlog", *line.split(" ")]
+    typed = {"COMP_WORDS": "\n".join(words), "COMP_CWORD": str(len(words) - 1)}
+    return typed | {"_QUORUMLOG_COMPLETE": "bash_complete"}
+
+
 def test_each_parameter_gets_its_kind_of_names(environment):
     for line, expected in {
         "consume --context prod ": ["offers", "orders", "orders.shipping.dead-letters"],
@@ -127,11 +134,9 @@ def test_each_parameter_gets_its_kind_of_names(environment):
         "work a:b --context prod --group ": ["shipping"],
         "topic alter t --cleanup c": ["compact"],
     }.items():
-        variables = environment | {"_QUORUMLOG_COMPLETE": "bash"}
-        output = subprocess.check_output(
-            ["quorumlog", f"quorumlog {line}"], env=variables, text=True
-        )
-        assert output.split()[1:] == expected, line
+        variables = environment | as_from_bash(line)
+        output = subprocess.check_output(["quorumlog"], env=variables, text=True)
+        assert output.split() == [f"plain,{name}" for name in expected], line
 
 
 def test_a_failure_or_a_wait_without_end_offers_nothing(environment, tmp_path):
@@ -142,7 +147,13 @@ def test_a_failure_or_a_wait_without_end_offers_nothing(environment, tmp_path):
         f"--context prod --token-file {tmp_path}/pipe",
         f"--server file:{tmp_path}/data",
     ):
-        variables = environment | {"_QUORUMLOG_COMPLETE": "bash"}
-        result = run_forked([f"quorumlog consume {flags} "], variables, timeout_s=20)
-        assert (result.returncode, result.stdout.split()[1:], result.stderr) == (0, [], "")
+        variables = environment | as_from_bash(f"consume {flags}".strip() + " ")
+        result = run_forked([], variables, timeout_s=20)
+        assert (result.returncode, result.stdout.split(), result.stderr) == (0, [], "")
     assert not (tmp_path / "data").exists()
+
+
+def test_a_saved_script_of_release_0_8_gets_nothing_and_runs_no_command(environment):
+    variables = environment | {"_QUORUMLOG_COMPLETE": "bash"}
+    result = run_forked(["--version"], variables, timeout_s=20)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "", "")

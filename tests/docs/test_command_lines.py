@@ -15,7 +15,6 @@ NOT_OURS = {
     "deploy/helm/quorumlog/templates/NOTES.txt": ["--reuse-values", "--set"],  # Helm
     "docs/operations/security.md": ["permissions are on"],  # a line of output
     "log/segments/cipher.py": ["segment v1"],
-    "src/quorumlog/cli/completion.py": ["--command", "--no-files", "--arguments"],  # fish
     "src/quorumlog/cli/topic.py": ["--bootstrap-server"],  # kafka-transactions
     "src/quorumlog/server/http/console/static/views/partitions.js": [
         "--bootstrap-server"

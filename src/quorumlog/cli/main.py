@@ -98,8 +98,8 @@ topic.add_command(topic_restore)
 def main() -> None:
     """The entry point of the ``quorumlog`` script."""
     open_standard_streams()
-    if shell := os.environ.get(COMPLETE_VARIABLE):
-        complete(cli, shell)
+    if instruction := os.environ.get(COMPLETE_VARIABLE):
+        complete(cli, instruction)
     context = CliContext()
     code = run(sys.argv[1:], context)
     if context.exit_timeout_s is not None:
