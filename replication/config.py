@@ -1,6 +1,6 @@
 """Settings of the replicas of one node."""
 
-from dataclasses import InitVar, dataclass, field
+from dataclasses import dataclass, field
 from math import inf
 
 from quorumlog.errors import ConfigError
@@ -101,12 +101,7 @@ class ReplicationConfig:
 
     Smaller: transfers wait for states that a new leader would load within milliseconds."""
 
-    sleep_after_s: InitVar[float | None] = None
-    """The name of ``quiesce_after_s`` in release 0.1."""
-
-    def __post_init__(self, sleep_after_s: float | None) -> None:
-        if sleep_after_s is not None:
-            object.__setattr__(self, "quiesce_after_s", sleep_after_s)
+    def __post_init__(self) -> None:
         if self.reserve_bytes < 0:
             raise ConfigError("reserve_bytes must not be negative")
         if self.clock_interval_s <= 0:

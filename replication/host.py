@@ -910,9 +910,6 @@ class GroupHost:
         if self._repairs is not None:
             self._repairs.forget(group)
 
-    remove_group = delete_group
-    """The name in release 0.1, for programs that create a GroupHost."""
-
     async def close(self) -> None:
         """Close all groups. A group that cannot write any more loses only batches that were never
         acknowledged."""

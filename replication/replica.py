@@ -488,9 +488,6 @@ class Replica:
             self.core.leadership.note_loading(busy if has_choice else self.loading_peers())
         return self._append(members)
 
-    propose_members = change_members
-    """The name in release 0.1, for programs that create a GroupHost."""
-
     def read_barrier(self) -> "asyncio.Future[Index]":
         """Wait until this node has applied everything that was committed on any node before this
         call.

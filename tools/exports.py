@@ -54,14 +54,13 @@ def generated(source: str) -> str:
 
 
 def _origins(statements: Iterable[ast.stmt]) -> dict[str, str]:
-    """Return the names that ``statements`` import from today's modules of quorumlog, each with its
-    module."""
+    """Return the names that ``statements`` import from quorumlog, each with its module."""
     origins = {}
     for statement in statements:
         if not isinstance(statement, ast.ImportFrom):
             continue
         module = statement.module or ""
-        if not module.startswith("quorumlog.") or module.startswith("quorumlog._released"):
+        if not module.startswith("quorumlog."):
             continue
         for alias in statement.names:
             origins[alias.name] = module

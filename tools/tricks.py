@@ -55,7 +55,6 @@ EXCEPTIONS: Final[Exceptions] = {
         "testing/fork_server.py": _FORK_SERVER,
     },
     "import hooks": {
-        "__init__.py": "the last finder resolves the module paths of earlier releases",
         "local/directory.py": _NODE,
     },
     "private parts": {

@@ -51,10 +51,6 @@ class MaintenanceReport:
     errors: tuple[QuorumlogError, ...]
 
 
-HousekeepingReport = MaintenanceReport
-"""Its name in the pickles of release 0.1."""
-
-
 class MaintenanceTask:
     """Applies retention and compaction to one log. One thread calls ``run_once`` repeatedly."""
 

@@ -36,7 +36,7 @@ _MAX_ATTEMPTS: Final = 4
 
 DEFAULT_PAUSE_S: Final = 3600.0
 
-_log = get_logger("quorumlog.log")
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -133,7 +133,7 @@ class Presence:
         # Not at the top, because an embedded log starts faster without `logging`.
         from quorumlog._base.runtime.logger import get_logger
 
-        get_logger("quorumlog.log").error("deleted_segment_put_back", file=self._writer.path)
+        get_logger(__name__).error("deleted_segment_put_back", file=self._writer.path)
         return True
 
     def _find_home(self) -> tuple[object, object] | None:

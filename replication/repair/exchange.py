@@ -42,7 +42,7 @@ MAX_ANSWERS: Final = 16
 _ATTEMPTS: Final = 5
 _PAUSE_S: Final = 0.02
 
-_log = get_logger("quorumlog.replication.catch_up.segment_repair")  # the released name
+_log = get_logger(__name__)
 
 
 class Exchange:

@@ -21,7 +21,7 @@ MAX_AT_ONCE: Final = 4
 
 MAX_RECENT: Final = 100
 
-_log = get_logger("quorumlog.replication.catch_up.segment_repair")  # the released name
+_log = get_logger(__name__)
 
 
 @dataclass(slots=True)

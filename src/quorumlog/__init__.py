@@ -23,11 +23,9 @@ state machine of the program.
 Modules are imported when they are first used, so an embedded log does not need gRPC.
 """
 
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from quorumlog._released.import_paths import MovedModules
 from quorumlog.errors import (
     AddressInUse,
     AssignmentLost,
@@ -221,7 +219,6 @@ if TYPE_CHECKING:
 
 __version__ = "0.9.0"
 
-sys.meta_path.append(MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.
 import_module("quorumlog._base.runtime.program_end")
 

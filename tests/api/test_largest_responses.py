@@ -15,13 +15,11 @@ from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import reading
 from quorumlog.protocol._pb import permissions_pb2, plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol._pb.permissions_pb2_grpc import PermissionsStub
-from quorumlog.protocol._pb.plain_pb2_grpc import RecordsStub
-from quorumlog.protocol._pb.quorumlog_pb2_grpc import AdminStub, LogStub
 from quorumlog.protocol.table_limits import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from quorumlog.server.access.call_rules import RULES
 from quorumlog.testing import MemoryNode
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_MESSAGE_BYTES
+from support.grpc_stubs import permissions_pb2_grpc, plain_pb2_grpc, quorumlog_pb2_grpc
 from support.http_calls import Api
 from support.permissions import token_settings
 from support.scrapes import node_in
@@ -104,9 +102,11 @@ def test_a_page_of_large_records_says_that_there_are_more(client, channel, topic
     assert found == [(record.value, record.headers or {})] * COUNT
     # After the client, which waits until the key index is open.
     for reverse in (False, True):
-        page = LogStub(channel).ReadKey(pb.ReadKeyRequest(topic=topic, key=b"k", reverse=reverse))
+        page = quorumlog_pb2_grpc.LogStub(channel).ReadKey(
+            pb.ReadKeyRequest(topic=topic, key=b"k", reverse=reverse)
+        )
         assert (len(page.records), page.has_more) == (2, True)
-    stream = RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
+    stream = plain_pb2_grpc.RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
     assert [len(response.records) for response in stream] == [1] * COUNT
     with client.consumer(topic, follow=False, max_bytes=MAX_MESSAGE_BYTES) as consumer:
         assert len([*consumer]) == COUNT
@@ -116,7 +116,7 @@ def test_a_page_ends_when_its_batches_are_large(client, channel, topic, monkeypa
     monkeypatch.setattr(reading, "_MAX_PARSED_BYTES", 2000)
     for _ in range(5):
         client.append_keyed(topic, [(b"k", b""), (b"other", bytes(1000))])
-    page = LogStub(channel).ReadKey(pb.ReadKeyRequest(topic=topic, key=b"k"))
+    page = quorumlog_pb2_grpc.LogStub(channel).ReadKey(pb.ReadKeyRequest(topic=topic, key=b"k"))
     assert (len(page.records), page.has_more) == (2, True)
     assert [each.version for each in client.read_key(topic, b"k")] == [*range(5)]
 
@@ -126,7 +126,7 @@ def test_large_keys_are_listed(client, channel, topic):
     keys = [bytes([number]) * LARGEST for number in range(COUNT)]
     for key in keys:
         client.append_keyed(topic, [(key, b"")])
-    page = LogStub(channel).ListKeys(pb.ListKeysRequest(topic=topic))
+    page = quorumlog_pb2_grpc.LogStub(channel).ListKeys(pb.ListKeysRequest(topic=topic))
     assert (page.keys, page.next_after) == (keys[:2], keys[1])
     assert [*client.list_keys(topic)] == keys
 
@@ -150,7 +150,8 @@ def test_records_with_many_headers_fit_the_default_limit_of_grpc(client, channel
     headers = {WIDE * 50 + str(number): b"" for number in range(20)}
     client.append_keyed(topic, [RecordData(b"", None, headers)] * 900)
     sizes = [
-        each.ByteSize() for each in RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
+        each.ByteSize()
+        for each in plain_pb2_grpc.RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
     ]
     assert len(sizes) >= 4
     assert max(sizes) < 1.1 * 1024 * 1024
@@ -187,7 +188,7 @@ def test_topics_come_in_pages_only_for_a_client_that_asks(client, channel, monke
         client.create_topic(name)
     whole = [each.name for each in client.list_topics()]
     monkeypatch.setattr(admin_service, "PAGE_BYTES", 1)
-    admin = AdminStub(channel)
+    admin = quorumlog_pb2_grpc.AdminStub(channel)
     assert len(admin.ListTopics(pb.ListTopicsRequest(cursor=0)).topics) == 1
     assert [each.name for each in admin.ListTopics(pb.ListTopicsRequest()).topics] == whole
     assert [each.name for each in client.list_topics()] == whole
@@ -204,7 +205,7 @@ def test_rules_come_in_pages_only_for_a_client_that_asks(client, channel, monkey
     client.permissions.add(*rules)
     client.permissions.create_token("token")
     monkeypatch.setattr(permissions_service, "PAGE_BYTES", 4000)
-    describe = PermissionsStub(channel).Describe
+    describe = permissions_pb2_grpc.PermissionsStub(channel).Describe
     page = describe(permissions_pb2.DescribeRequest(after=permissions_pb2.Rule()))
     assert (len(page.rules), page.has_more) == (2, True)
     assert len(describe(permissions_pb2.DescribeRequest()).rules) == len(rules)
@@ -215,7 +216,9 @@ def test_rules_come_in_pages_only_for_a_client_that_asks(client, channel, monkey
 @pytest.mark.parametrize("character", [WIDE, "\0", "%"], ids=ascii)
 def test_an_error_that_quotes_a_long_argument_keeps_its_status(channel, character):
     with pytest.raises(grpc.RpcError) as caught:
-        AdminStub(channel).DescribeTopic(pb.DescribeTopicRequest(name=character * 100_000))
+        quorumlog_pb2_grpc.AdminStub(channel).DescribeTopic(
+            pb.DescribeTopicRequest(name=character * 100_000)
+        )
     assert caught.value.code() is grpc.StatusCode.NOT_FOUND
     # Above 8 KiB, gRPC refuses the metadata of some calls at random.
     _, message, metadata = status_of(UnknownTopic(character * 100_000))

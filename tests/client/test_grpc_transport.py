@@ -18,8 +18,8 @@ from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection, deliver_responses
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol._pb import quorumlog_pb2_grpc as pb_grpc
 from support.grpc_servers import stop_server
+from support.grpc_stubs import quorumlog_pb2_grpc as pb_grpc
 from support.waiting import until
 
 

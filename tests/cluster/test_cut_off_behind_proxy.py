@@ -15,13 +15,13 @@ import pytest
 
 from quorumlog import AsyncClient
 from quorumlog._base.runtime.tasks import together
-from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
 from quorumlog.api.serving.cut_off import CLOSE_AFTER_S
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.testing import Cluster
 from support.group_members import send
+from support.grpc_stubs import stubs_of
 from support.proxies import retried, running_proxy, unreachable
 
 pytestmark = pytest.mark.slow

@@ -11,13 +11,13 @@ import pytest
 
 from quorumlog import AsyncClient, Tls
 from quorumlog._base.runtime.tasks import together
-from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
 from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 from support.group_members import records_of, send
+from support.grpc_stubs import stubs_of
 from support.permissions import token_settings
 from support.proxies import (
     NEWEST_PROXIES,

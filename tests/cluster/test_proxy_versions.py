@@ -13,13 +13,13 @@ import grpc
 import pytest
 
 from quorumlog import Tls
-from quorumlog._released.grpc_stubs import stubs_of
 from quorumlog._shared.net.channels import CLIENT_OPTIONS, open_channel
 from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import text_of
 from support.certificates import Issuer, settings_of
+from support.grpc_stubs import stubs_of
 from support.permissions import token_settings
 from support.proxies import NEWEST_PROXIES, PROXIES, program_of, running_proxy
 

@@ -13,11 +13,11 @@ from unittest.mock import patch
 import quorumlog
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Client, Node, NodeConfig
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.transactions import limits
-from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE
+from quorumlog.server.groups.control import rows_of
+from quorumlog.server.kafka.wire.codes import Code
+from quorumlog.server.transactions import limits
 from support.command_line import run, succeed
 from support.waiting import until, wait_for
 from upgrade.make_storage import send

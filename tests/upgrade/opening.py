@@ -6,8 +6,8 @@ import quorumlog
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client, NodeConfig
 from quorumlog.log.state_snapshot import read_snapshot
-from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog._base.runtime.background_loop import BackgroundLoop
+from quorumlog._base.runtime.system import SystemClock, SystemDisk
 from upgrade.release import environment_of
 
 

@@ -9,18 +9,26 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 
-from quorumlog.broker.partition import client_state, client_state_commands, snapshot, start_command
 from quorumlog.errors import ProtocolError
 from quorumlog.log.key_index import truncation
-from quorumlog.tables import rows
-from quorumlog.tables._pb import stored_pb2
 
-try:
-    from quorumlog.log.format.batch import Kind
-except ImportError:  # up to release 0.3
-    from quorumlog.log.batch import Kind
 
-keys = import_module("quorumlog.groups.keys")  # the path that all releases have
+def _module(present, former):
+    """Releases up to 0.8 find a module under its former path."""
+    try:
+        return import_module(f"quorumlog.{present}")
+    except ModuleNotFoundError:
+        return import_module(f"quorumlog.{former}")
+
+
+client_state, client_state_commands, snapshot, start_command = (
+    _module(f"server.partition.{name}", f"broker.partition.{name}")
+    for name in ("client_state", "client_state_commands", "snapshot", "start_command")
+)
+rows = _module("_shared.tables.rows", "tables.rows")
+stored_pb2 = _module("_shared.tables._pb.stored_pb2", "tables._pb.stored_pb2")
+keys = _module("protocol.group_keys", "groups.keys")
+Kind = _module("log.format.batch", "log.batch").Kind
 
 
 def names() -> Iterator[str]:
@@ -40,7 +48,8 @@ def names() -> Iterator[str]:
         if isinstance(value, bytes) and value.startswith(b"QLN"):
             yield f"state QLN {value[3]}"
     with suppress(ImportError):  # release 0.2 has no object storage
-        for value in vars(import_module("quorumlog.broker.tiering.catalog")).values():
+        catalog = _module("server.partition.bucket.catalog", "broker.tiering.catalog")
+        for value in vars(catalog).values():
             if isinstance(value, bytes) and value.startswith(b"QLG"):
                 yield f"catalog QLG {value[3]}"
     for what in range(256):

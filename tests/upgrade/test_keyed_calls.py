@@ -13,7 +13,7 @@ from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog._shared.net.channels import open_channel
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
-from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
+from support.grpc_stubs import plain_pb2_grpc
 from support.overtaken_reads import check_all_reads
 from support.plain_calls import PlainCalls, reason_of
 from upgrade.release import (
@@ -139,7 +139,7 @@ async def test_a_filter_by_correlation_id_is_never_ignored_with_a_node_of_releas
             assert [each.data async for each in store.read_all(correlation_id="7")] == [7]
             request = ReadEventsRequest(topic="events", correlation_id="7")
             with pytest.raises(grpc.aio.AioRpcError, match="field"):
-                await EventServiceStub(channel).ReadEvents(request).read()
+                await plain_pb2_grpc.EventServiceStub(channel).ReadEvents(request).read()
 
 
 @pytest.mark.slow

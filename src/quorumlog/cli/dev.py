@@ -17,7 +17,6 @@ from quorumlog._base.runtime.system import (
 )
 from quorumlog._base.runtime.tasks import TaskGroup, gather
 from quorumlog.cli.connect import run_async
-from quorumlog.cli.node_command import cluster_flags, serve_command
 from quorumlog.errors import AddressInUse, InvariantViolation, QuorumlogError, Unavailable
 
 HOST: Final = "127.0.0.1"
@@ -156,18 +155,19 @@ class DevCluster:
         node_count = len(self._names)
         gossip_port = self._base_port + GOSSIP_PORT_ABOVE
         others = [f"{HOST}:{gossip_port + other}" for other in range(node_count) if other != number]
-        return serve_command(
-            name,
-            self._data_dir / name,
-            listen=f"{HOST}:{self._base_port + number}",
-            gossip=f"{HOST}:{gossip_port + number}",
-            flags=[
-                f"--http={self._http.get(name, 'off')}",
-                f"--kafka={self._kafka[name]}",
-                "--stop-at-eof",
-                *cluster_flags(node_count, others),
-            ],
-        )
+        return [
+            *(sys.executable, "-m", "quorumlog", "serve"),
+            f"--name={name}",
+            f"--data-dir={self._data_dir / name}",
+            f"--listen={HOST}:{self._base_port + number}",
+            f"--gossip={HOST}:{gossip_port + number}",
+            f"--http={self._http.get(name, 'off')}",
+            f"--kafka={self._kafka[name]}",
+            "--stop-at-eof",
+            f"--bootstrap-expect={node_count}",
+            # All others, so that the nodes find each other again whichever of them start.
+            *(f"--join={address}" for address in others),
+        ]
 
     async def _supervise(self, name: str) -> None:
         """Run a node, and restart it when it ends, until the cluster stops."""

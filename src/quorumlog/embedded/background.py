@@ -278,4 +278,4 @@ def _log_error(event: str, error: Exception) -> None:
     # Not at the top: most logs have no such errors, and `logging` takes long to import.
     from quorumlog._base.runtime.logger import get_logger
 
-    get_logger("quorumlog.embedded").error(event, error=str(error), exc_info=error)
+    get_logger(__name__).error(event, error=str(error), exc_info=error)

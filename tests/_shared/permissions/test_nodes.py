@@ -29,10 +29,11 @@ from quorumlog._shared.net.channels import open_channel
 from quorumlog._shared.net.rpc_status import error_from_rpc
 from quorumlog._shared.permissions.tokens import bearer, node_token
 from quorumlog.client.grpc_transport import GrpcConnector
-from quorumlog.protocol._pb import plain_pb2, plain_pb2_grpc
+from quorumlog.protocol._pb import plain_pb2
 from quorumlog.server.access.callers import Credentials, NodeTokens, credentials_of_http
 from quorumlog.testing import MemoryNode
 from support.certificates import Issuer, settings_of
+from support.grpc_stubs import plain_pb2_grpc
 from support.permissions import token_for, token_settings, turn_on, write_gossip_keys
 from support.waiting import until
 

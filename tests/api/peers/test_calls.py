@@ -21,10 +21,11 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.server.status.reports.led_groups import LedGroup, led_groups_of
 from quorumlog.types import NodeId, RaftGroupId
 from support.grpc_servers import stop_server
+from support.grpc_stubs import peer_pb2_grpc
 
 LEADER = NodeId("leader")
 

@@ -7,9 +7,10 @@ import pytest
 
 from quorumlog.api.peers import calls as peer_calls
 from quorumlog.errors import Unavailable
-from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.testing.ports import reserve_port, text_of
 from support.grpc_servers import stop_server
+from support.grpc_stubs import peer_pb2_grpc
 
 
 class Busy(peer_pb2_grpc.PeerServicer):

@@ -17,14 +17,10 @@ from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.errors import InvalidArgument, UnknownTopic
-from quorumlog.protocol._pb import (
-    peer_pb2,
-    proglog_pb2,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
+from quorumlog.protocol._pb import peer_pb2, proglog_pb2, quorumlog_pb2
 from support.brokers import Brokers
 from support.grpc_servers import stop_server
+from support.grpc_stubs import quorumlog_pb2_grpc
 from support.requests import produce
 
 FILES = (quorumlog_pb2, proglog_pb2, peer_pb2, health_pb2)

@@ -21,18 +21,12 @@ from quorumlog.errors import (
     QuorumlogError,
     UnknownTopic,
 )
-from quorumlog.protocol._pb import (
-    plain_pb2,
-    plain_pb2_grpc,
-    proglog_pb2,
-    proglog_pb2_grpc,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
+from quorumlog.protocol._pb import plain_pb2, proglog_pb2, quorumlog_pb2
 from quorumlog.server.broker.limits import Limits
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.brokers import Brokers
 from support.grpc_servers import stop_server
+from support.grpc_stubs import plain_pb2_grpc, proglog_pb2_grpc, quorumlog_pb2_grpc
 from support.requests import produce, values_of
 
 

@@ -22,7 +22,6 @@ from quorumlog.errors import QuorumlogError
 ROOT: Final = "quorumlog"
 """The parent of the loggers of all modules."""
 
-_WINGS: Final = ("server", "_shared", "_base")
 _LEVELS: Final = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -89,11 +88,8 @@ class Logger:
 
 
 def get_logger(name: str) -> Logger:
-    """Return the logger of the module ``name``. Programs filter by the names of loggers, so these
-    omit the wing: ``quorumlog.server.node.node`` logs as ``quorumlog.node.node``."""
-    root, _, inner = name.partition(".")
-    wing, _, in_wing = inner.partition(".")
-    return Logger(logging.getLogger(f"{root}.{in_wing}" if wing in _WINGS else name))
+    """Return the logger of the module ``name``."""
+    return Logger(logging.getLogger(name))
 
 
 def set_level(name: str) -> None:

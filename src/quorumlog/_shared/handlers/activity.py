@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from quorumlog._base.runtime.logger import get_logger
 
-_log = get_logger("quorumlog.handlers.timeouts")  # programs may filter by the released name
+_log = get_logger(__name__)
 
 _CHECK_S: Final = 0.01
 _WARNING_S: Final = 10.0

@@ -8,7 +8,7 @@ from quorumlog._shared.handlers.options import RecordOptions
 from quorumlog._shared.handlers.policy import Blame, PostponedLog
 from quorumlog._shared.handlers.source import Source
 
-_log = get_logger("quorumlog.handlers.runner")  # programs may filter by the released name
+_log = get_logger(__name__)
 
 
 class Reports:

@@ -11,7 +11,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.server.groups.control import value_of
 
-_log = get_logger("quorumlog.groups.reading")  # programs may filter by the released name
+_log = get_logger(__name__)
 
 
 def add_lost(changes: Changes, source: Source, count: int) -> None:

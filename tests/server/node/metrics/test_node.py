@@ -9,12 +9,12 @@ from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic
 from quorumlog._shared.net.channels import open_channel
 from quorumlog._shared.net.rpc_status import error_from_rpc
 from quorumlog.errors import Corrupt
-from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, table_pb2
+from quorumlog.protocol._pb import peer_pb2, table_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol._pb.quorumlog_pb2_grpc import LogStub
 from quorumlog.server.broker.limits import MAX_POSITIONS
 from quorumlog.server.groups import queue_state
 from quorumlog.server.node.metrics import group_lag
+from support.grpc_stubs import peer_pb2_grpc, quorumlog_pb2_grpc
 from support.requests import produce
 from support.scrapes import node_in, scrape, scrape_until, three_nodes
 from support.steps import let_steps_take
@@ -65,7 +65,7 @@ async def test_requests_errors_streams_and_traffic_are_counted(node, client):
     with pytest.raises(UnknownTopic):
         await client.describe_topic("missing")
     async with open_channel(node.address) as channel:
-        log = LogStub(channel)
+        log = quorumlog_pb2_grpc.LogStub(channel)
         requests = [produce(b"a", b"b"), produce(b"c", topic="missing")]
         assert len([each async for each in log.ProduceStream(iter(requests))]) == 2
         with pytest.raises(grpc.aio.AioRpcError):

@@ -1,16 +1,17 @@
-"""Builds the contents of a module ``*_pb2_grpc`` from the descriptor of its .proto file.
+"""The gRPC stubs and servicers of our services, as ``protoc`` would generate them.
 
-Up to release 0.3, the package had five such generated modules. It no longer uses them, but a
-program may have imported one to call a service directly. ``_released/import_paths.py`` calls this
-module when a program imports one of the five names.
+The package has no generated modules ``*_pb2_grpc``, so they are built from the descriptors.
 """
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import grpc
 from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
+
+from quorumlog.protocol._pb import peer_pb2, permissions_pb2, plain_pb2, proglog_pb2, quorumlog_pb2
 
 
 def stubs_of(file: FileDescriptor) -> dict[str, object]:
@@ -65,3 +66,10 @@ def _unimplemented(servicer: object, request: object, context: Any) -> NoReturn:
     context.set_code(grpc.StatusCode.UNIMPLEMENTED)
     context.set_details("this server does not implement the method")
     raise NotImplementedError
+
+
+peer_pb2_grpc = SimpleNamespace(**stubs_of(peer_pb2.DESCRIPTOR))
+permissions_pb2_grpc = SimpleNamespace(**stubs_of(permissions_pb2.DESCRIPTOR))
+plain_pb2_grpc = SimpleNamespace(**stubs_of(plain_pb2.DESCRIPTOR))
+proglog_pb2_grpc = SimpleNamespace(**stubs_of(proglog_pb2.DESCRIPTOR))
+quorumlog_pb2_grpc = SimpleNamespace(**stubs_of(quorumlog_pb2.DESCRIPTOR))
