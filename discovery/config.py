@@ -4,7 +4,6 @@ from dataclasses import dataclass
 
 from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.types import subclassable
 
 _POSITIVE = (
     "probe_interval_s",
@@ -31,7 +30,6 @@ _AT_LEAST_ONE = (
 )
 
 
-@subclassable
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipConfig:
     """The defaults are those of memberlist for a local network. Durations are in seconds.

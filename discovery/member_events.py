@@ -8,7 +8,6 @@ from typing import Final
 
 from quorumlog._base.ports import Member, MemberState
 from quorumlog.errors import QuorumlogError
-from quorumlog.types import subclassable
 
 
 class MemberEventKind(Enum):
@@ -26,7 +25,6 @@ class MemberEventKind(Enum):
     address is reported as another event of the same kind."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class MemberEvent:
     """A change of one member. ``member`` has the latest state, so with JOINED it can be suspected

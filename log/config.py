@@ -7,7 +7,6 @@ from typing import Final
 from quorumlog._base import lazy
 from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.types import subclassable
 
 FSYNC_ALWAYS: Final = "always"
 FSYNC_INTERVAL: Final = "interval"
@@ -20,7 +19,6 @@ DEFAULT_SEGMENT_BYTES: Final = 64 * _MIB
 MIN_SEGMENT_BYTES: Final = 1024
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class LogConfig:
     """How a log is stored.

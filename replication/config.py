@@ -6,10 +6,8 @@ from math import inf
 from quorumlog.errors import ConfigError
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.journal.config import JournalConfig
-from quorumlog.types import subclassable
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicationConfig:
     """The settings that all replicas of one node share."""
@@ -90,13 +88,13 @@ class ReplicationConfig:
     heartbeats (``quiescence/rest.py``). Then each request that needs the leader of that group must
     call ``GroupHost.wake``."""
 
-    journal: JournalConfig = field(default_factory=JournalConfig, kw_only=True)
+    journal: JournalConfig = field(default_factory=JournalConfig)
 
-    is_alone: bool = field(default=False, kw_only=True)
+    is_alone: bool = False
     """The node has no network. A group of which it is the only member elects it when it opens."""
-    is_read_only: bool = field(default=False, kw_only=True)
+    is_read_only: bool = False
     """Leaders refuse all proposals."""
-    small_backlog: int = field(default=100, kw_only=True)
+    small_backlog: int = 100
     """A replica whose states lack at most this many committed batches or records is ready to lead.
 
     Smaller: transfers wait for states that a new leader would load within milliseconds."""

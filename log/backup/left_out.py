@@ -6,7 +6,6 @@ from typing import Final
 
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import UnusableDirectory
-from quorumlog.types import subclassable
 
 _log = get_logger(__name__)
 
@@ -17,7 +16,6 @@ USE_BUCKET: Final = "Restore the backup of the node with --partition and --objec
 USE_ANOTHER_BACKUP: Final = "Restore another backup"
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class LeftOut:
     """The records ``[start_offset, end_offset)`` of a partition, which a backup, a restore or an

@@ -23,7 +23,7 @@ A copy can catch up with its log later. That costs only what was appended or com
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -43,7 +43,7 @@ from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_at_mark, header_before, mark_behind
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.types import Index, Offset, Term, subclassable
+from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -54,7 +54,6 @@ MAX_ROUNDS: Final = 1000
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class CopiedLog:
     """The result of ``backup`` and ``restore``: the copy has the records
@@ -80,8 +79,8 @@ class CopiedLog:
     segments: int
     copied_bytes: int
     reused_bytes: int
-    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
-    committed_offset: Offset | None = field(default=None, kw_only=True)
+    left_out: tuple[LeftOut, ...] = ()
+    committed_offset: Offset | None = None
 
 
 @dataclass(frozen=True, slots=True)

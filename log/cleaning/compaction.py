@@ -27,7 +27,7 @@ from quorumlog.log.segments.disk_errors import is_full, is_interruption, shortag
 from quorumlog.log.throttle import Stopped, StopSignal, Throttle
 from quorumlog.log.writing.compacted_file import remove_attempts
 from quorumlog.protocol.retention import Retention
-from quorumlog.types import Offset, subclassable
+from quorumlog.types import Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -36,7 +36,6 @@ _PRODUCERS_PART: Final = 8
 """Producers get this fraction of ``map_bytes``, as a divisor. Keys get the rest."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class CompactionReport:
     """The result of a compaction pass of an embedded log: ``log.housekeep().compaction``.

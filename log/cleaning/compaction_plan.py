@@ -30,7 +30,7 @@ from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent
 from quorumlog.protocol.retention import Retention
-from quorumlog.types import Index, Offset, subclassable
+from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.format.batch import BatchHeader
@@ -40,7 +40,6 @@ _MIB: Final = 1024 * 1024
 _MAX_S: Final = 1000 * 366 * 86_400
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Compaction:
     """How a log is compacted. At least the newest record of each key is kept. Pass it as

@@ -15,7 +15,7 @@ from quorumlog.log.cleaning.retention import Reason, find_deletable
 from quorumlog.log.log import Log
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.protocol.retention import Retention
-from quorumlog.types import Offset, subclassable
+from quorumlog.types import Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import Compactor
@@ -29,7 +29,6 @@ _DELETION_PAUSE_S: Final = 10.0
 T = TypeVar("T")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class MaintenanceReport:
     """The result of ``log.housekeep``: what one run of retention and compaction has done.

@@ -1,10 +1,10 @@
 """Damage of a log, as values that verify, repair and the scrubber share."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from quorumlog.types import Index, Offset, Term, subclassable
+from quorumlog.types import Index, Offset, Term
 
 
 class Severity(StrEnum):
@@ -88,7 +88,6 @@ class Span(NamedTuple):
         return f"[{start}, {end})"
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A problem in the files of a log. An embedded log lists these as ``scrub_findings``.
@@ -111,7 +110,7 @@ class Finding:
     found: str
     indexes: Span | None = None
     offsets: Span | None = None
-    advice: str = field(default="", kw_only=True)
+    advice: str = ""
 
     def __str__(self) -> str:
         reach = "" if self.offsets is None else f"; offsets {self.offsets}"

@@ -53,12 +53,11 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_files import SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.types import Index, Offset, subclassable
+from quorumlog.types import Index, Offset
 
 _REWRITE_BYTES: Final = 1024 * 1024
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RecoveryReport:
     """What opening a log found and did, as after a crash. An embedded log has it as ``recovery``.

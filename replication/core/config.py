@@ -4,13 +4,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError
-from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, subclassable
+from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES
 
 _LARGEST_APPEND_BYTES: Final = MAX_MESSAGE_BYTES - MAX_BATCH_BYTES
 _LARGEST_LEASE_FRACTION: Final = 0.75
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
     """The timeouts and limits of a Raft core. All members of a group should have the same settings.

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError
-from quorumlog.types import subclassable
 
 MAX_WRITE_BYTES: Final = 1024 * 1024
 """A write takes no further Raft group once it has this size. The others wait for the next one."""
@@ -13,7 +12,6 @@ _MAX_APPEND_BYTES: Final = 1024 * 1024
 """With this much more than ``MAX_WRITE_BYTES``, a write still fits into one batch."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class JournalConfig:
     """Which appends go through the journal, and how long they stay there."""

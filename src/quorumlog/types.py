@@ -1,11 +1,11 @@
 """The basic types and limits. Separate types keep offsets, Raft indexes and terms apart."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import FrozenInstanceError, dataclass, field
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
 from functools import cache, partial
-from types import MappingProxyType
+from types import GenericAlias, MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
 from quorumlog._base.scalars import as_bytes, datetime_of, event_time_in_ms, known_ms
@@ -204,42 +204,17 @@ def given_time_ms(record: tuple[Any, ...]) -> int | None:
     return known_ms(record.event_time_ms) if isinstance(record, _Timed) else None
 
 
-def subclassable(kind: _C) -> _C:
-    """Keep a public frozen dataclass with slots working for released programs.
+def subscriptable(kind: _C) -> _C:
+    """Let a generic, frozen dataclass with slots be created as in ``RecordData[Order](...)``.
 
-    It loads the pickles of earlier releases, and its subclasses can assign attributes of their own.
-    The standard methods mean to allow that, but raise TypeError: they name the class that
-    ``slots=True`` has replaced. That also breaks ``RecordData[Order](...)``.
+    Before Python 3.11.9 and 3.12.3, the alias of ``typing`` fails to set ``__orig_class__`` on such
+    a value. The built-in alias ignores that.
     """
-
-    def set_state(self: Any, state: Sequence[Any]) -> None:
-        from quorumlog._released.pickles import restore_fields  # most programs load no pickles
-
-        restore_fields(self, kind.__name__, state)
-
-    methods = {
-        "__setattr__": _set_unless_field,
-        "__delattr__": _delete_unless_field,
-        "__setstate__": set_state,
-    }
-    for name, method in methods.items():
-        setattr(kind, name, method)
+    kind.__class_getitem__ = classmethod(GenericAlias)  # type: ignore[attr-defined]  # of Generic
     return kind
 
 
-def _set_unless_field(self: Any, name: str, value: object) -> None:
-    if name in self.__dataclass_fields__:
-        raise FrozenInstanceError(f"cannot assign to field {name!r}")
-    object.__setattr__(self, name, value)
-
-
-def _delete_unless_field(self: Any, name: str) -> None:
-    if name in self.__dataclass_fields__:
-        raise FrozenInstanceError(f"cannot delete field {name!r}")
-    object.__delattr__(self, name)
-
-
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True, init=False)
 class RecordData(Generic[V_co]):
     """A record to write. The log assigns the offset and the time of the append.

@@ -351,18 +351,13 @@ def test_a_loaded_query_of_another_store_is_refused(filled, open_store):
         other.append(None, event(), unless=filled.load(Query(tags=["x"])))
 
 
-def test_a_subclass_keeps_a_field_of_its_own_that_is_named_tags(store):
+def test_a_subclass_of_an_event_has_tags(store):
     @dataclass(frozen=True, slots=True)
     class Own(NewEvent):
-        tags: dict | None = None
-
-    @dataclass(frozen=True, slots=True)
-    class Other(NewEvent):
         note: str = ""
 
-    with pytest.warns(Warning, match="Own declares its own field"):
-        store.append("s", Own({}, "a", tags={"user": "ada"}), Other({}, "a", tags=["x"]))
-    assert [each.tags for each in store.load("s")] == [set(), {"x"}]
+    store.append("s", Own({}, "a", tags=["x"]))
+    assert [each.tags for each in store.load("s")] == [{"x"}]
 
 
 def test_a_tag_can_be_any_text(store):

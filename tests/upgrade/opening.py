@@ -5,9 +5,9 @@ from contextlib import contextmanager
 import quorumlog
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client, NodeConfig
-from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.system import SystemClock, SystemDisk
+from quorumlog.log.state_snapshot import read_snapshot
 from upgrade.release import environment_of
 
 

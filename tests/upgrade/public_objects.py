@@ -107,7 +107,7 @@ def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
     for name in re.findall(r"[\w.]+", str(annotation)):
         module, _, last = name.rpartition(".")
         if module == "lazy":
-            module = importlib.import_module("quorumlog.lazy").__name__
+            module = importlib.import_module("quorumlog._base.lazy").__name__
         found = getattr(sys.modules.get(module or getattr(owner, "__module__", "")), last, None)
         if found is None and inspect.isfunction(function):
             found = _imported_later(function.__module__).get(last)

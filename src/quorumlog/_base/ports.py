@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from quorumlog.errors import StorageError, Unavailable
-from quorumlog.types import Buffer, NodeId, RaftGroupId, subclassable
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 T = TypeVar("T")
 
@@ -307,7 +307,6 @@ class MemberState(Enum):
     LEFT = "left"
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Member:
     """A member of the gossip network. It sets the ``tags`` itself.

@@ -21,7 +21,7 @@ copy has to be contained in a new one, unless its partition was deleted or has l
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import quorumlog
@@ -61,7 +61,7 @@ from quorumlog.replication.group_list import groups_in
 from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.server.node.storage import has_used_bucket
 from quorumlog.server.node.workers.directories import WORKERS, directory_of, further_workers_in
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, subclassable
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _MAX_NAMED: Final = 10
 _MAX_ATTEMPTS: Final = 20
@@ -75,7 +75,6 @@ begins to remove records, by default."""
 _log = get_logger(__name__)
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeBackup:
     """The result of ``back_up_node``. With ``allow_missing``, it may lack records.
@@ -96,8 +95,8 @@ class NodeBackup:
     skipped: tuple[RaftGroupId, ...]
     copied_bytes: int
     reused_bytes: int
-    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
-    missing: tuple[str, ...] = field(default=(), kw_only=True)
+    left_out: tuple[LeftOut, ...] = ()
+    missing: tuple[str, ...] = ()
 
 
 def is_node(disk: Disk, directory: str) -> bool:

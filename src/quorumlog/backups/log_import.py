@@ -17,7 +17,7 @@ continue. The tables of further directories get greater numbers.
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from os import PathLike
 from typing import Final
 
@@ -54,12 +54,11 @@ from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.snapshot import Contents
 from quorumlog.server.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.server.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.types import Index, NodeId, Offset, RaftGroupId, subclassable
+from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
 _SCRATCH: Final = "copy"
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedTopic:
     """One of the ``topics`` that ``import_logs`` returns. Its only partition has the records
@@ -71,7 +70,6 @@ class ImportedTopic:
     key_index: bool
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedLogs:
     """The result of ``import_logs``. ``tables`` has the names of the tables. ``left_out`` are the
@@ -80,8 +78,8 @@ class ImportedLogs:
     node_id: NodeId
     cluster_id: str
     topics: tuple[ImportedTopic, ...]
-    tables: tuple[str, ...] = field(default=(), kw_only=True)
-    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    tables: tuple[str, ...] = ()
+    left_out: tuple[LeftOut, ...] = ()
 
 
 def import_logs(

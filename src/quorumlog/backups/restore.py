@@ -21,7 +21,7 @@ with only new nodes follows the copied batches, in a new term.
 import os
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain
 
@@ -74,12 +74,11 @@ from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.node.identity import IdentityFile
 from quorumlog.server.node.restored import origin_of_backup
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term, subclassable
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term
 
 _log = get_logger(__name__)
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RestoredNode:
     """The result of ``restore_node``. Check ``left_out`` for records that it is missing.
@@ -102,11 +101,11 @@ class RestoredNode:
     topics: int
     partitions: int
     missing: tuple[str, ...]
-    is_consistent: bool = field(default=True, kw_only=True)
-    notes: tuple[str, ...] = field(default=(), kw_only=True)
-    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
-    needed_folders: tuple[str, ...] = field(default=(), kw_only=True)
-    expired: tuple[str, ...] = field(default=(), kw_only=True)
+    is_consistent: bool = True
+    notes: tuple[str, ...] = ()
+    left_out: tuple[LeftOut, ...] = ()
+    needed_folders: tuple[str, ...] = ()
+    expired: tuple[str, ...] = ()
 
 
 def restore_node(

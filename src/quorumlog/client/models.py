@@ -10,8 +10,7 @@ A *chunk* is records of one ``submit_many`` call that are acknowledged or fail t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import Any, Generic, NamedTuple
 
 from quorumlog._base.scalars import datetime_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -24,12 +23,10 @@ from quorumlog.types import (
     VersionedRecord,
     given_time_ms,
     reduced_record,
-    subclassable,
     with_event_time,
 )
 
 
-@subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class RecordMetadata:
     """The position of an acknowledged record. ``producer.send`` and ``client.append_at`` return it,
@@ -57,7 +54,6 @@ _set_topic, _set_partition, _set_offset, _set_timestamp_ms = (
 )
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RunMetadata:
     """The offsets of an acknowledged chunk: ``[base_offset, base_offset + record_count)``. It is
@@ -77,7 +73,6 @@ class RunMetadata:
         return None if self.base_offset is None else self.base_offset + self.record_count - 1
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class SendSummary:
     """The result of ``send_many``: all ``record_count`` records are acknowledged."""
@@ -143,7 +138,6 @@ def in_partition(record: Record | VersionedRecord, topic: str, partition: int) -
     return with_event_time(consumed, given_time_ms(record))
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class OffsetRange:
     """The offsets of a partition: ``[start, end)``. ``client.offsets`` returns one for each
@@ -153,7 +147,6 @@ class OffsetRange:
     end: int
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
     """The state of the replica on ``node`` (an id), as the partition's leader knows it.
@@ -179,10 +172,9 @@ class ReplicaInfo:
     lag_records: int = 0
     lag_bytes: int = 0
     reason: str = ""
-    verified_ms: int | None = field(default=None, kw_only=True, compare=False)
+    verified_ms: int | None = field(default=None, compare=False)
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class OpenTransactionInfo:
     """The oldest open Kafka transaction in a partition: ``PartitionInfo.open_transaction``, from
@@ -198,7 +190,6 @@ class OpenTransactionInfo:
     transactional_id: str
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
     """One of the ``partitions`` of ``client.describe_topic``, as the responding node knows it. If
@@ -219,11 +210,10 @@ class PartitionInfo:
     exact: bool
     wanted: tuple[str, ...] = ()
     replica_states: tuple[ReplicaInfo, ...] = ()
-    is_pinned: bool = field(default=False, kw_only=True)
-    open_transaction: OpenTransactionInfo | None = field(default=None, kw_only=True)
+    is_pinned: bool = False
+    open_transaction: OpenTransactionInfo | None = None
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RatesInfo:
     """The traffic of a topic or a node: ``TopicInfo.rates`` and ``NodeInfo.rates``.
@@ -240,7 +230,6 @@ class RatesInfo:
     bytes_out: tuple[float, ...]
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
     """A topic, as ``create_topic``, ``describe_topic`` and ``list_topics`` of a client return it.
@@ -264,11 +253,11 @@ class TopicInfo:
     segment_bytes: int = -1
     id: str = ""
     config: TopicConfig = field(default_factory=TopicConfig)
-    size_bytes: int | None = field(default=None, kw_only=True)
-    object_bytes: int | None = field(default=None, kw_only=True)
-    rates: RatesInfo | None = field(default=None, kw_only=True)
-    kept_until_ms: int | None = field(default=None, kw_only=True)
-    warnings: tuple[str, ...] = field(default=(), kw_only=True)
+    size_bytes: int | None = None
+    object_bytes: int | None = None
+    rates: RatesInfo | None = None
+    kept_until_ms: int | None = None
+    warnings: tuple[str, ...] = ()
 
 
 def partition_info(message: pb.Partition) -> PartitionInfo:
@@ -332,12 +321,3 @@ def rates_info(message: pb.Rates) -> RatesInfo | None:
     series = message.records_in, message.bytes_in, message.records_out, message.bytes_out
     rounded = [tuple(round(rate, 1) for rate in rates) for rates in series]
     return RatesInfo(message.interval_s, *rounded)
-
-
-if not TYPE_CHECKING:  # a type checker would accept every name
-
-    def __getattr__(name: str) -> type:
-        """Pickles of releases up to 0.5 name this module for the classes of ``admin/models.py``."""
-        if name.endswith("Info") or name == "ClusterSettings":
-            return getattr(import_module("quorumlog.client.admin.models"), name)
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, NamedTuple
 
-from quorumlog.types import subclassable
+from quorumlog.types import subscriptable
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -17,7 +17,7 @@ else:
     """The type of a table's values: bytes, or the type of its codec."""
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class Entry(Generic[V]):
     """A key of a table with its value.
@@ -47,7 +47,7 @@ class Listing(list[Entry[V]]):
         self.revision = revision
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class Change(Generic[V]):
     """A change of one key. The changes of one transaction have the same ``revision``.

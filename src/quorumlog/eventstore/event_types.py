@@ -54,9 +54,6 @@ class _EventType:
     """One registered type. Its codec is made when it is first used, because the annotations of a
     dataclass may name classes that are defined after it."""
 
-    _has_warned = False  # not in `__init__`, because pickles before release 0.6 do not have it
-    tags: Sequence["TagTemplate"] = ()  # likewise before 0.8
-
     def __init__(
         self, cls: type, name: str, version: int, codec: tuple[str, Codec[Any]], subject: str | None
     ) -> None:
@@ -64,8 +61,10 @@ class _EventType:
         self.name = name
         self.version = version
         self.subject = subject
+        self.tags: Sequence[TagTemplate] = ()
         self._plain_codec = codec
         self._codec: ClassCodec | None = None
+        self._has_warned = False
 
     @property
     def codec(self) -> ClassCodec:
@@ -159,11 +158,6 @@ class EventTypes(KeepsFormerNames):
                 if cls is hint or cls in get_args(hint):
                     return True
         return False
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        # The pickles of releases 0.2 and 0.3 have only some of the attributes.
-        EventTypes.__init__(self, codec=state["_default_codec"], codecs=state["_codecs"])
-        vars(self).update(state)
 
     def event(
         self,

@@ -12,7 +12,7 @@ from quorumlog.log.format.indexed import CODEC as CODEC
 from quorumlog.log.format.indexed import DELETION_TYPE, tags_of
 from quorumlog.log.format.indexed import TAGS as TAGS
 from quorumlog.log.format.indexed import TYPE as TYPE
-from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subclassable
+from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subscriptable
 from quorumlog.types import SUBJECT as SUBJECT
 
 if TYPE_CHECKING:
@@ -39,7 +39,6 @@ CAUSATION_ID: Final = "causation-id"
 METADATA_PREFIX: Final = "meta-"
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class NewEvent:
     """An event for ``store.append``. Use it for plain data with a ``type``, or to set a field such
@@ -252,7 +251,7 @@ class AppendedEvents(NamedTuple):
         return self.position + len(self.versions)
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class LoadedStream(Generic[D_co]):
     """The result of ``store.load``: the events of a stream, oldest first.

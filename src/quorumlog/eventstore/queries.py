@@ -24,7 +24,7 @@ from quorumlog.log.key_index.queries import (
     check_size,
     check_witnesses,
 )
-from quorumlog.types import subclassable
+from quorumlog.types import subscriptable
 
 S = TypeVar("S")
 D = TypeVar("D")
@@ -156,7 +156,7 @@ class Fold(Generic[S]):
         self._fold = fold
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class LoadedQuery(Generic[D_co]):
     """The result of ``store.load`` for a ``Query``: its events, oldest first. Pass it as ``unless``

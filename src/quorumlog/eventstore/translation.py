@@ -21,8 +21,6 @@ header meta-NAME        one for each entry of the metadata
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from inspect import get_annotations
-from itertools import takewhile
 from types import MappingProxyType
 from typing import Any, Final
 from uuid import UUID
@@ -134,7 +132,7 @@ def new_records(
             headers[RECORD_ID] = event.id.bytes
             add_options(headers, event)
             timestamp = event.timestamp
-            tags = event.tags if type(event) is NewEvent else _tags_of_subclass(event)
+            tags = event.tags
         else:
             data = types._encode(None, event)
             headers[RECORD_ID] = new_record_id()
@@ -170,21 +168,6 @@ def add_options(headers: dict[str, bytes], event: NewEvent) -> None:
         headers[CAUSATION_ID] = encoded_id("causation_id", event.causation_id)
     if event.subject is not None:
         headers[SUBJECT] = _subject_name(event.subject)
-
-
-def _tags_of_subclass(event: NewEvent) -> object:
-    """A subclass from before release 0.8 may have ``tags`` of its own, which were never stored."""
-    own = takewhile(lambda cls: cls is not NewEvent, type(event).__mro__)
-    if not any("tags" in get_annotations(cls) for cls in own):
-        return event.tags
-    from quorumlog._base.program_warnings import warn_of_loss
-
-    warn_of_loss(
-        f"{type(event).__name__} declares its own field `tags`, which is not stored: rename it, or "
-        "remove it to give the event these tags",
-        may_raise=False,
-    )
-    return ()
 
 
 def add_tags(headers: dict[str, bytes], *lists: object) -> None:

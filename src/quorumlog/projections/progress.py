@@ -10,7 +10,6 @@ from typing import Final, Literal
 from quorumlog._base.scalars import argument
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.models import AppendedEvents, Event
-from quorumlog.types import subclassable
 
 RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]
 """``waiting``: another runner works on the version. ``building``: readers see an earlier version.
@@ -19,7 +18,6 @@ RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]
 _MIN_LIMIT: Final = 1000
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Progress:
     """The state of a runner at one moment.

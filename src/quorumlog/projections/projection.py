@@ -11,7 +11,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import STREAM_DELETED, Event
 from quorumlog.eventstore.selection import filter_items, type_selectors
-from quorumlog.log.key_index.queries import AnyItem, Items, QueryItem, SearchCondition, matches
+from quorumlog.log.key_index.queries import AnyItem, QueryItem, SearchCondition, matches
 from quorumlog.tracing import hooks
 
 Handler = Callable[[Event, Any], object]
@@ -80,8 +80,6 @@ class Projection:
         types: the registered classes of the event store, so that handlers can name them.
         query: the handlers get only the events that match it, and every ``STREAM_DELETED``.
     """
-
-    _items: Items | None = None  # for the pickles before release 0.8
 
     def __init__(
         self,

@@ -2,10 +2,7 @@
 
 from dataclasses import dataclass
 
-from quorumlog.types import subclassable
 
-
-@subclassable
 @dataclass(frozen=True, slots=True)
 class RestoreInfo:
     """The restore that has created a cluster: ``client.cluster_status().restored``. Times are in ms

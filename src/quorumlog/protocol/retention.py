@@ -5,13 +5,11 @@ from typing import Final
 
 from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
-from quorumlog.types import subclassable
 
 _MAX_AGE_S: Final = 1000 * 366 * 86_400
 _MAX_COUNT: Final = 2**63 - 1
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Retention:
     """Which records are kept. Older segments are deleted. None: no limit. Pass it as ``retention``

@@ -1,7 +1,7 @@
 """The settings of a topic, and the checks of their values."""
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 from typing import Any, Final
 
@@ -11,7 +11,7 @@ from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention
-from quorumlog.types import COMPRESSION_METHODS, subclassable
+from quorumlog.types import COMPRESSION_METHODS
 
 FSYNC_MODES: Final = ("always", "interval")
 
@@ -52,7 +52,6 @@ _BOUNDS: Final = {
 means."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class TopicConfig(KeepsFormerNames):
     """The settings of a topic, such as its retention. Pass it as ``config`` to
@@ -109,11 +108,11 @@ class TopicConfig(KeepsFormerNames):
     tombstone_retention_ms: int = _DAY_MS
     max_tombstone_retention_ms: int = 7 * _DAY_MS
     table: bool = False
-    protected: bool = field(default=False, kw_only=True)
-    local_retention_ms: int = field(default=UNSET, kw_only=True)
-    local_retention_bytes: int = field(default=UNSET, kw_only=True)
-    compression: str = field(default=AS_PRODUCED, kw_only=True)
-    loss_guard: bool = field(default=False, kw_only=True)
+    protected: bool = False
+    local_retention_ms: int = UNSET
+    local_retention_bytes: int = UNSET
+    compression: str = AS_PRODUCED
+    loss_guard: bool = False
 
     @staticmethod
     def _of_new_topic(message: Message) -> "TopicConfig":

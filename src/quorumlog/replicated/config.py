@@ -12,13 +12,12 @@ from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
-from quorumlog.types import NodeId, subclassable
+from quorumlog.types import NodeId
 
 _KIB = 1024
 _MIB = 1024 * 1024
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicatedConfig(KeepsFormerNames):
     """The settings of a replicated state machine, for ``Replicated(config=...)``. Use the same on

@@ -5,8 +5,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from quorumlog.types import subclassable
-
 MAX_COMMAND_BYTES: Final = 1024 * 1024
 """Maximum size of a command."""
 
@@ -14,7 +12,6 @@ MAX_RESULT_BYTES: Final = 1024 * 1024
 """Maximum size of a result. A larger one is a bug of the machine, like an error in ``apply``."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Command:
     """What ``Machine.apply`` gets for each ``propose``. All replicas get it with the same values.

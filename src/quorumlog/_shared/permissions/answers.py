@@ -5,10 +5,8 @@ from dataclasses import dataclass
 from quorumlog._shared.permissions.rules import Rule
 from quorumlog._shared.permissions.subjects import SubjectRule
 from quorumlog._shared.permissions.tokens import Token
-from quorumlog.types import subclassable
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Identity:
     """The result of ``client.whoami``: the caller, as a node sees it.
@@ -28,7 +26,6 @@ class Identity:
     permissions: bool = False
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Decision:
     """The result of ``client.can_i`` and ``client.permissions.decide``: whether a principal may do
@@ -44,7 +41,6 @@ class Decision:
         return self.allowed
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class PermissionsInfo:
     """The result of ``client.permissions.describe``: the permissions of a cluster. ``rules`` and

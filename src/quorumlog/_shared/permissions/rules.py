@@ -7,7 +7,6 @@ from typing import Final
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, dead_letter_topic
-from quorumlog.types import subclassable
 
 DESCRIBE: Final = "describe"
 READ: Final = "read"
@@ -76,7 +75,6 @@ _DECIDING_CHARACTERS: Final = MAX_NAME_CHARACTERS + 1
 _LONGEST_ESCAPE: Final = len("*{2028}")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True, order=True)
 class Rule:
     """Allows or denies a principal an operation on a resource. A rule that denies always wins. Pass

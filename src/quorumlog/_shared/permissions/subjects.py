@@ -7,7 +7,6 @@ from typing import Final
 
 from quorumlog._shared.permissions.rules import WILDCARD, check_principal
 from quorumlog.errors import InvalidArgument
-from quorumlog.types import subclassable
 
 _MAX_PATTERN_CHARACTERS: Final = 1000
 _ATTRIBUTE: Final = re.compile(r"(?:\\.|[^\\,+])+", re.DOTALL)
@@ -28,7 +27,6 @@ _SHORT_NAMES: Final = {
 }
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class SubjectRule:
     """Gives a principal to the certificates whose subject matches a pattern. Pass these rules to

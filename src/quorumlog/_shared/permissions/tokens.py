@@ -14,7 +14,6 @@ from quorumlog._base.text import NotText, text_of
 from quorumlog._shared.permissions.rules import check_principal
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
-from quorumlog.types import subclassable
 
 if TYPE_CHECKING:
     from quorumlog._base.runtime.lifetimes import Lifetime
@@ -34,7 +33,6 @@ _SECRET: Final = re.compile(r"[!-~]{1,256}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class Token:
     """A token without its secret, in ``client.permissions.describe().tokens``. To log in, pass the

@@ -15,10 +15,8 @@ from dataclasses import dataclass, field
 from quorumlog.client.models import RatesInfo, rates_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.restore_info import RestoreInfo
-from quorumlog.types import subclassable
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplacementInfo:
     """The replacement of a node that does not respond to the leader of the metadata.
@@ -36,7 +34,6 @@ class ReplacementInfo:
     reason: str
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
     """A node of the cluster, in ``client.cluster_status().nodes``.
@@ -95,16 +92,15 @@ class NodeInfo:
     tls_mode: str = ""
     exposed: bool = False
     unauthenticated: bool = False
-    stored_bytes: int | None = field(default=None, kw_only=True)
-    disk_bytes: int | None = field(default=None, kw_only=True)
-    free_bytes: int | None = field(default=None, kw_only=True)
-    rates: RatesInfo | None = field(default=None, kw_only=True)
-    http_address: str = field(default="", kw_only=True)
-    workers: "tuple[NodeInfo, ...]" = field(default=(), kw_only=True)
-    verified_ms: int | None = field(default=None, kw_only=True, compare=False)
+    stored_bytes: int | None = None
+    disk_bytes: int | None = None
+    free_bytes: int | None = None
+    rates: RatesInfo | None = None
+    http_address: str = ""
+    workers: "tuple[NodeInfo, ...]" = ()
+    verified_ms: int | None = field(default=None, compare=False)
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class GossipMemberInfo:
     """A gossip member that is not a node of this cluster, or an earlier name of one.
@@ -125,7 +121,6 @@ class GossipMemberInfo:
     gossip: str
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
     """The settings of the cluster, which ``AsyncClient.alter_cluster`` changes and describes:
@@ -134,12 +129,11 @@ class ClusterSettings:
 
     replace_failed_after_s: int = 0
     metadata_voters: int = 0
-    balance: bool = field(default=False, kw_only=True)
-    keep_deleted_s: int = field(default=0, kw_only=True)
-    expire_groups_after_s: int = field(default=0, kw_only=True)
+    balance: bool = False
+    keep_deleted_s: int = 0
+    expire_groups_after_s: int = 0
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class MoveInfo:
     """One of the ``moves`` of ``client.plan_balance``: a partition that should move from the nodes
@@ -154,7 +148,6 @@ class MoveInfo:
     copied_bytes: int
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class BalanceInfo:
     """The result of ``client.plan_balance``: the moves that would balance the cluster.
@@ -168,7 +161,6 @@ class BalanceInfo:
     pinned: int
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ClosedReplicaInfo:
     """A replica that is closed although its ``node`` (an id) runs, in
@@ -180,7 +172,6 @@ class ClosedReplicaInfo:
     reason: str
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ProblemInfo:
     """A condition that needs an operator, in ``client.cluster_status().problems``.
@@ -202,7 +193,6 @@ class ProblemInfo:
     group: str = ""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class StopInfo:
     """The result of ``client.can_stop``: whether it is safe to stop a node now.
@@ -218,10 +208,9 @@ class StopInfo:
     obstacle_count: int
     unavailable: tuple[str, ...] = ()
     unavailable_count: int = 0
-    actions: tuple[str, ...] = field(default=(), kw_only=True)
+    actions: tuple[str, ...] = ()
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
     """The result of ``client.cluster_status``: the cluster as node ``node_id`` knows it. ``leader``
@@ -261,10 +250,10 @@ class ClusterInfo:
     closed: tuple[ClosedReplicaInfo, ...] = ()
     replicas_closed: int = 0
     permissions: bool = False
-    problems: tuple[ProblemInfo, ...] = field(default=(), kw_only=True)
-    feature_level: str = field(default="", kw_only=True)
-    available_feature_level: str = field(default="", kw_only=True)
-    restored: RestoreInfo | None = field(default=None, kw_only=True)
+    problems: tuple[ProblemInfo, ...] = ()
+    feature_level: str = ""
+    available_feature_level: str = ""
+    restored: RestoreInfo | None = None
 
 
 def _node_info(node: pb.Node) -> NodeInfo:

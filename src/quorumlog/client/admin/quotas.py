@@ -14,7 +14,6 @@ from quorumlog.client.transport import QUOTAS_SERVICE
 from quorumlog.errors import NotFound
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.quotas import LOWEST, check_limits
-from quorumlog.types import subclassable
 
 _SURVEY_S: Final = 2.0
 """The client adds this to the time limit of each attempt to get a list, because the node first asks
@@ -22,7 +21,6 @@ the other running nodes. The node does not get this value: it has its own, short
 (``net/peer_calls.py``), such as one second for the list of clients."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class QuotaInfo:
     """The quota of one subject, and how much of it is used. ``client.list_quotas`` returns these.
@@ -39,7 +37,6 @@ class QuotaInfo:
     is_default: bool
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ConnectedClient:
     """One connection to a node, in ``client.list_clients().clients``.
@@ -58,7 +55,6 @@ class ConnectedClient:
     since_ms: int
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class ClientsInfo:
     """The result of ``client.list_clients``: the connections of clients to all nodes.

@@ -26,12 +26,11 @@ from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, AsyncProducer, BulkSend
 from quorumlog.errors import Closed, OutcomeUnknown, WrongContext
-from quorumlog.types import RecordLike, V, subclassable
+from quorumlog.types import RecordLike, V
 
 T = TypeVar("T")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class SubmittedRun:
     """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a

@@ -19,7 +19,7 @@ from quorumlog.types import (
     V,
     VersionedRecord,
     given_time_ms,
-    subclassable,
+    subscriptable,
     with_event_time,
 )
 
@@ -38,7 +38,7 @@ class _Sharing:
     __slots__ = ("_shared",)
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class ConsumedBatch(_Sharing, Generic[V]):
     """The records ``[start, next_offset)`` of one partition, with verified checksums. ``batches``

@@ -1,10 +1,9 @@
 """The values that groups and queues return."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.types import subclassable
 
 
 class TopicPartition(NamedTuple):
@@ -14,7 +13,6 @@ class TopicPartition(NamedTuple):
     partition: int
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupMember:
     """A member of a consumer group, or a queue consumer, in
@@ -32,7 +30,6 @@ class GroupMember:
     topics: tuple[str, ...]
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class StuckRecord:
     """A record that a handler has failed on, has postponed, or has had for long. It is in ``stuck``
@@ -51,7 +48,6 @@ class StuckRecord:
     is_redriven: bool
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupPartition:
     """How far a group is in one partition, in ``client.group(name).describe().partitions``.
@@ -85,12 +81,11 @@ class GroupPartition:
     member: int | None = None
     delivered: int = 0
     waiting: int = 0
-    is_blocked: bool = field(default=False, kw_only=True)
-    deleted: int = field(default=0, kw_only=True)
-    stuck: tuple[StuckRecord, ...] = field(default=(), kw_only=True)
+    is_blocked: bool = False
+    deleted: int = 0
+    stuck: tuple[StuckRecord, ...] = ()
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
     """A consumer group or a queue, as ``client.group(name).describe`` returns it.

@@ -52,7 +52,7 @@ from quorumlog.codec import encoded
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tracing import hooks
-from quorumlog.types import RecordLike, V, subclassable
+from quorumlog.types import RecordLike, V
 
 SUBMIT_RECORDS: Final = 10_000
 """Number of records that ``send_many`` reads from its iterable at a time."""
@@ -62,7 +62,6 @@ TURN_BYTES: Final = 128 * 1024
 nothing else would send nothing until the buffer is full."""
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class AsyncSubmittedRun:
     """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a

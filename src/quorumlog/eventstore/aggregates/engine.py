@@ -69,7 +69,7 @@ from quorumlog.types import (
     KeyState,
     Receipt,
     RecordData,
-    subclassable,
+    subscriptable,
 )
 
 _MAX_TRUNCATED_EVENTS: Final = 64
@@ -77,7 +77,7 @@ _MAX_TRUNCATED_EVENTS: Final = 64
 every command on a truncated stream a hash."""
 
 
-@subclassable
+@subscriptable
 @dataclass(frozen=True, slots=True)
 class Aggregate(Generic[S]):
     """The state of a stream with its version, as ``load`` and ``execute`` of ``store.aggregates``

@@ -3,7 +3,7 @@ precedence."""
 
 import os
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.log.throttle import MIN_BYTES_S
 from quorumlog.protocol.releases import level_text
 from quorumlog.server.metadata.levels import LEVELS, OLDEST
-from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES, subclassable
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES
 
 if TYPE_CHECKING:
 
@@ -46,7 +46,6 @@ _CLIENT_VARIABLES = {
 _PATHS = ("data_dir", "gossip_keys", "keys", "tls_ca", "tls_cert", "tls_key", "audit_log")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
     """The settings of a node, for ``Node(config)``. A client needs none of them.
@@ -178,31 +177,31 @@ class NodeConfig:
     audit_log: PathSetting = ""  # type: ignore[assignment]
     """File to which administrative calls and refusals are appended, as lines of JSON. Empty: they
     go to the log of the node."""
-    initial_feature_level: str = field(default="", kw_only=True)
+    initial_feature_level: str = ""
     """Feature level of a cluster that this node forms: see docs/operations/upgrade.md. Empty:
     the highest level. This release has only ``0.6``. It has no effect on an existing cluster."""
-    kafka: str = field(default="", kw_only=True)
+    kafka: str = ""
     """HOST:PORT at which the node serves Kafka clients: see docs/guides/kafka.md. Port 0 takes a
     free port. Empty: none."""
-    kafka_advertise: str = field(default="", kw_only=True)
+    kafka_advertise: str = ""
     """HOST:PORT at which Kafka clients reach this node. Empty: ``kafka``, with the host of
     ``advertise`` if that listens on all interfaces."""
-    kafka_auto_partitions: int = field(default=1, kw_only=True)
+    kafka_auto_partitions: int = 1
     """Number of partitions of a topic that is created because a Kafka client asks for it. 0:
     such topics are not created."""
-    object_storage: str = field(default="", kw_only=True)
+    object_storage: str = ""
     """Bucket for the old records of topics with local retention, the same on every node: see
     docs/operations/object-storage.md. ``s3://BUCKET/FOLDER``, ``gs://…``, ``az://…``, or a folder
     that all nodes share. Empty: none."""
-    object_cache_bytes: int = field(default=DEFAULT_OBJECT_CACHE_BYTES, kw_only=True)
+    object_cache_bytes: int = DEFAULT_OBJECT_CACHE_BYTES
     """Memory for records that were read from ``object_storage``. A replay uses about 16 MiB of it
     to read ahead. 8 MiB to 64 GiB. The default value is lowered to a sixteenth of a worker's
     ``memory_bytes``."""
-    workers: int | None = field(default=None, kw_only=True)
+    workers: int | None = None
     """Number of processes of ``quorumlog serve``, each with its own partitions: see
     docs/operations/workers.md. 1 to 256, and at most one for each core. Not set: as many as
     ``data_dir`` has, and 1 for a new one."""
-    memory_bytes: int | None = field(default=None, kw_only=True)
+    memory_bytes: int | None = None
     """Memory of the node, which its workers share equally: see docs/operations/capacity.md. All
     buffers and caches are sized by it. At least 256 MiB. Not set: the limit of its own container or
     systemd unit, and half of that in another program. Otherwise 2 GiB for each worker, and at most

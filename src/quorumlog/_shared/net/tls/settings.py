@@ -7,7 +7,6 @@ from typing import Final
 
 from quorumlog._base.runtime.system import PathArgument, absolute_path
 from quorumlog.errors import ConfigError
-from quorumlog.types import subclassable
 
 NODE_NAME: Final = "node.quorumlog.internal"
 """A certificate belongs to a node if it has this DNS name. Public authorities do not issue it."""
@@ -18,7 +17,6 @@ MODES: Final = ("accept", "prefer", "require")
 VARIABLES: Final = ("QUORUMLOG_TLS_CA", "QUORUMLOG_TLS_CERT", "QUORUMLOG_TLS_KEY")
 
 
-@subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class Tls:
     """The PEM files for TLS. Pass it as ``tls`` to ``connect`` if the cluster uses TLS, or to

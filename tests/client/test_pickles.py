@@ -1,27 +1,21 @@
-"""Pickles a sample of each public class, with the code of a release.
-
-PYTHONPATH=../release/src:tests python -m upgrade.make_pickles >tests/upgrade/pickles-0.7.json
+"""The public values can be pickled, for process pools and task queues.
 
 The arguments of dataclasses, named tuples and errors follow from their annotations, so only other
-classes need an entry here. The file also has the attributes of each sample by name, with which
-``test_pickles.py`` compares what it loads.
+classes need an entry here.
 """
 
 import asyncio
-import base64
 import dataclasses
 import inspect
-import json
 import pickle
 import sys
 import typing
 import zlib
 from collections.abc import Mapping, Sequence
-from contextlib import redirect_stdout, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from enum import Enum
 from functools import cache
-from importlib import import_module
 from tempfile import TemporaryDirectory
 from types import UnionType
 from uuid import UUID
@@ -30,7 +24,6 @@ import quorumlog
 from upgrade.make_data import Ledger
 from upgrade.public_objects import public_objects
 
-RELEASE = tuple(map(int, quorumlog.__version__.split(".")[:2]))
 CLASSES = {kind.__name__: kind for kind in public_objects().values() if isinstance(kind, type)}
 
 
@@ -49,19 +42,13 @@ def stored_event():
 
 
 def consumed_batch():
-    async def fetch(directory):
-        addresses = {"listen": "127.0.0.1:0", "gossip": "127.0.0.1:0"}
-        config = quorumlog.NodeConfig(data_dir=directory, **addresses)
-        async with quorumlog.Node(config) as node, quorumlog.AsyncClient(node.address) as client:
-            await client.create_topic("topic")
-            async with client.producer("topic") as producer:
-                await producer.send(b"value", key=b"key")
-            async with client.consumer("topic", start="earliest", follow=False) as consumer:
-                (batch,) = [each async for each in consumer.batches()]
-        return batch
-
-    with TemporaryDirectory() as directory:
-        return asyncio.run(fetch(directory))
+    with quorumlog.connect("memory:") as client:
+        client.create_topic("topic")
+        with client.producer("topic") as producer:
+            producer.send(b"value", key=b"key")
+        with client.consumer("topic", start="earliest", follow=False) as consumer:
+            (batch,) = consumer.batches()
+    return batch
 
 
 def group_with_a_command(kind):
@@ -76,23 +63,15 @@ def types_with_an_event(kind):
     return types
 
 
-def outbox(kind):
-    metadata = import_module("sqlalchemy").MetaData() if RELEASE == (0, 2) else None
-    return kind(metadata, "outgoing")
-
-
 MAKERS = {
-    "ClientMetrics": lambda kind: kind(),
     "Codec": lambda kind: kind(str.encode, bytes.decode),
     "ConsumedBatch": lambda _: consumed_batch(),
     "Event": lambda _: stored_event(),
     "EventTypes": types_with_an_event,
     "Fold": lambda _: sample_of(CLASSES["Query"]).fold(list, list.append),
-    "GossipKeys": lambda kind: kind([bytes(32)]),
     "InMemoryGroup": group_with_a_command,
-    "KeyRing": lambda kind: kind("key", {"key": bytes(32)}),
     "Listing": lambda kind: kind([sample_of(CLASSES["Entry"])], 7),
-    "Outbox": outbox,
+    "Outbox": lambda kind: kind(None, "outgoing"),
     "Projection": lambda kind: kind("payments", version=2),
     "Query": lambda kind: kind(["paid"], ["order:7"]),
     "Rule": lambda kind: kind("ann", "read", "topic:orders"),
@@ -109,7 +88,7 @@ _PLAIN = {
 
 
 def has_sample(kind):
-    if kind.__name__ in ("SubmittedRun", "SyncSubmittedRun"):
+    if kind.__name__.endswith("SubmittedRun"):  # it holds a future
         return False
     is_value = dataclasses.is_dataclass(kind) or issubclass(kind, tuple | Enum | BaseException)
     return is_value or kind.__name__ in MAKERS
@@ -163,20 +142,6 @@ def _argument(hint, name):
     return sample_of(kind)
 
 
-def samples():
-    found = {
-        name: list(kind) if issubclass(kind, Enum) else sample_of(kind)
-        for name, kind in CLASSES.items()
-        if has_sample(kind)
-    }
-    found["a record that was read"] = stored_record()
-    if RELEASE >= (0, 2):
-        found["the codec JSON"] = quorumlog.JSON
-    if RELEASE >= (0, 3):
-        found["a record with an event time"] = stored_record(timestamp=1000)
-    return found
-
-
 def attributes_of(value):
     """The names of the fields, or else of the public attributes."""
     if dataclasses.is_dataclass(value):
@@ -184,7 +149,7 @@ def attributes_of(value):
     names = [*getattr(value, "_fields", ()), *getattr(value, "__dict__", ())]
     if isinstance(value, BaseException):
         names.append("args")
-    if type(value).__name__ == "Event":
+    if isinstance(value, CLASSES["Event"]):
         names += ["record", "data"]
     return [name for name in names if not name.startswith("_")]
 
@@ -204,20 +169,32 @@ def items_of(collection):
     return list(collection.items() if isinstance(collection, Mapping) else collection)
 
 
-def entry_of(value):
-    try:
-        pickled = pickle.dumps(value, 4)
-        loaded = pickle.loads(pickled)
-    except Exception as error:
-        return {"failure": f"{type(error).__name__}: {error}"}
-    attributes = described(loaded)
-    if RELEASE == (0, 1) and isinstance(value, BaseException) and loaded.args != value.args:
-        del attributes["args"]  # it took the message for the name of the topic
-    return {"pickle": base64.b64encode(pickled).decode(), "value": attributes}
+def check_pickle(value):
+    loaded = pickle.loads(pickle.dumps(value))
+    assert described(loaded) == described(value)
+    has_errors = hasattr(value, "errors") or hasattr(value, "error")  # which equal only themselves
+    if (dataclasses.is_dataclass(value) or isinstance(value, tuple)) and not has_errors:
+        assert loaded == value
+    assert repr(loaded)
 
 
-if __name__ == "__main__":
-    with redirect_stdout(sys.stderr):  # where the node of release 0.1 logs
-        entries = {name: entry_of(value) for name, value in samples().items()}
-    lines = (f" {json.dumps(name)}: {json.dumps(entries[name])}" for name in sorted(entries))
-    print("{\n" + ",\n".join(lines) + "\n}")
+def test_each_public_value_is_equal_after_pickling():
+    for kind in CLASSES.values():
+        if has_sample(kind):
+            check_pickle(sample_of(kind))
+
+
+def test_a_record_that_was_read_is_equal_after_pickling():
+    check_pickle(stored_record())
+    check_pickle(stored_record(timestamp=1000))
+
+
+def test_the_codec_for_json_is_pickled():
+    assert pickle.loads(pickle.dumps(quorumlog.JSON)).decode(b"[1]") == [1]
+
+
+def test_the_fields_of_each_public_value_have_types_at_run_time():
+    """pydantic and FastAPI need them to serialize a result."""
+    for kind in CLASSES.values():
+        if dataclasses.is_dataclass(kind) or issubclass(kind, tuple):
+            typing.get_type_hints(kind)
