@@ -1,13 +1,13 @@
 """Reads the changes of keys from the log of a table, for watches and histories.
 
-The state in memory has only the newest *row* of each key, so earlier changes come from the log. The
-*revision* of a change is the offset of its first row, plus one. A *watch* reads forward from a
-revision. A *history* reads one key backward: each row has ``previous``, the offset of the key's
-earlier row plus one. Compaction removes old rows, which ends a history, and fails a watch.
+The state in memory has only the newest row of each key, so earlier changes come from the log. A
+*watch* reads forward from a revision. A *history* reads one key backward: each row has
+``previous``, the offset of the key's earlier row plus one. Compaction removes old rows, which ends
+a history, and fails a watch.
 
-Each replica's ``TableServer`` has one :class:`Events`. A *row* is one record of the table's log,
-and all rows of a transaction have the same revision. Keys that begin with ``OWN`` are the table's
-own, such as those of leases, and watches leave them out.
+Each replica's ``TableServer`` has one :class:`Events`. All rows of a transaction have the same
+revision. Keys that begin with ``OWN`` are the table's own, such as those of leases, and watches
+leave them out.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
 """Keeps the state of a table in step with its log, as a follower and as the leader.
 
-The *state* is the newest row of each key, in memory. Nothing is pushed into it: callers use
-:meth:`TableReplica.advance` to let it read the log, and to notice a change of the leader. The
-leader writes in these steps:
+Nothing is pushed into the state: callers use :meth:`TableReplica.advance` to let it read the log,
+and to notice a change of the leader. The leader writes in these steps:
 
 1. ``await lead()``.
 2. ``new_changes()``, write to them, and ``append(changes)``, all without an ``await``.

@@ -9,10 +9,10 @@ Those numbers are its revisions, and the fencing tokens that are made of them. I
 gave them out again, a holder from the lost history could have a higher token than the present one.
 A *gap* is a batch that takes offsets, but has no records.
 
-The *lost history* is what the table did after the backup. A *revision* numbers a change of the
-table, and grows with the offset in its log. So skipping offsets skips revisions. A restore of nodes
-(``backups/restore.py``) or of an embedded log (``embedded/backup.py``) calls
-:func:`skip_lost_revisions` on the new copy, before the table is opened.
+The *lost history* is what the table did after the backup. Revisions grow with the offsets of the
+log, so skipping offsets skips revisions. A restore of nodes (``backups/restore.py``) or of an
+embedded log (``embedded/backup.py``) calls :func:`skip_lost_revisions` on the new copy, before the
+table is opened.
 """
 
 from typing import Final, NamedTuple

@@ -1,7 +1,8 @@
 """Serves the calls of one table, and does what its leader has to do without being asked.
 
-A table is a log of changes to keys, and each replica has the newest *row* of each key in memory
-(:mod:`.state`). The *revision* of a change is the offset of its first row, plus one.
+A table is a log of changes to keys, and each replica has the newest row of each key in memory
+(:mod:`.state`). A *row* is one record of that log. The *revision* of a change is the offset of its
+first row, plus one.
 
 The leader's state is ahead of the commit, so that each command sees those before it. Every call
 therefore has the same shape:
@@ -11,8 +12,8 @@ therefore has the same shape:
 2. Read or change the state, without an ``await``.
 3. Wait until all rows that the answer rests on are committed, and only then respond.
 
-Without a call, :meth:`TableServer.run` follows the log, and the leader expires keys and leases. The
-*parts* of a transaction are its writes to other tables and topics (:mod:`.courier`).
+Without a call, :meth:`TableServer.run` follows the log, and the leader expires keys and leases. It
+also delivers the transactions' parts (:mod:`.courier`).
 """
 
 import asyncio

@@ -1,15 +1,12 @@
 """One table with the rule of each gRPC method: who may call it, and what a request costs.
 
 ``api/serving/methods.py`` looks up the rule when a node starts, and ``CheckedCall`` applies it to
-each call. A *need* is one permission that a request requires, such as writing to the topic that it
-names. ``needs.py`` decides whether the caller has that permission.
+each call. ``needs.py`` decides whether the caller has the request's needs.
 
 Only nodes may call a method that is missing here, so a forgotten row opens nothing to clients.
 ``make pages`` generates ``docs/reference/permissions.md`` from the table.
 
-``costs.py`` defines the costs. A *vital* request is one on which leases, consumer groups or
-operators depend, so it does not wait behind other requests. The ``PROGLOG`` costs are those of the
-service ``log.v1.Log``.
+``costs.py`` defines the costs. The ``PROGLOG`` costs are those of the service ``log.v1.Log``.
 
 The Kafka port uses this module too. Its CreateTopics takes its needs from the row of
 ``CreateTopic``, and ``kafka/pacing.py`` calls :func:`charged`.

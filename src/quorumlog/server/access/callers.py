@@ -1,8 +1,8 @@
 """What a caller shows: a token, a certificate, or both. Also how a node shows that it is one.
 
 The handler of each call gets a :class:`Caller`. The gate of the node (``gate.py``) asks it for its
-:class:`Credentials`, finds the *principal* (the authenticated name) for them, and checks the
-permissions. *Metadata* here means the headers of a gRPC call.
+:class:`Credentials`, finds their principal, and checks the permissions. *Metadata* here means the
+headers of a gRPC call.
 """
 
 import hmac

@@ -1,9 +1,9 @@
 """Applies the rule of its method to one call, from its beginning to its end.
 
 ``api/serving/methods.py`` creates a ``CheckedCall`` for each call, and passes each request to
-``check``. A *need* is one permission that a request requires. A *permit* is an authenticated
-caller, with the needs that it was already found to have. The ``Gate`` keeps the permits, and
-changes its *version* whenever earlier decisions may no longer hold.
+``check``. A *permit* is an authenticated caller, with the needs that it was already found to have.
+The ``Gate`` keeps the permits, and changes its *version* whenever earlier decisions may no longer
+hold.
 
 A stream can be open for days. So ``run`` watches the gate, and ends the call when its caller loses
 a permission.

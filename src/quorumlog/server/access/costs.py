@@ -5,8 +5,8 @@ the node applies that rule to each request, and books the resulting ``Cost``
 (``access/quotas/rates.py``). A method without a rule has no rate: operators use those methods, and
 must be able to correct a quota that is too low.
 
-A quota applies to a *principal*, the identity of a caller, or to a prefix of names. A request's
-*turn* comes when the earlier requests that count against the same quotas fit into their rates.
+A request's *turn* comes when the earlier requests that count against the same quotas fit into their
+rates.
 """
 
 from collections.abc import Callable, Sequence

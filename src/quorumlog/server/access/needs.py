@@ -1,8 +1,9 @@
 """Decides the needs of a call by the rules, and by what the names mean in the metadata.
 
-A *need* is an operation, a kind and a name, as ``call_rules.py`` takes them from a request. A rule
-names a *resource*, such as ``topic:orders`` or ``group:billing``. This module translates the first
-into the second. The ``Gate`` calls it, and remembers the results.
+A *need* is one permission that a request requires: an operation, a kind and a name, as
+``call_rules.py`` takes them from a request. A rule names a *resource*, such as ``topic:orders`` or
+``group:billing``. This module translates the first into the second. The ``Gate`` calls it, and
+remembers the results.
 """
 
 from quorumlog._shared.permissions.rules import (

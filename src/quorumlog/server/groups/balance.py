@@ -1,8 +1,7 @@
 """Decides which member of a consumer group reads which partition. It does no I/O.
 
-Partitions are assigned to *seats*. A seat is a member, or the name of a static member, which
-outlasts its restarts. A *source* is one partition of a topic, and the *load* of a seat is its
-number of partitions in all topics.
+Partitions are assigned to seats (``assignor.py``). The *load* of a seat is its number of partitions
+in all topics.
 
 1. Each partition stays with its owner, if that still subscribes to the topic.
 2. The other partitions go to the subscribers with the smallest load.

@@ -3,10 +3,8 @@
 There can be millions of them. So they stay encoded as in the keys ``pending``, and there is one
 timer for each chunk and clock, not one for each record.
 
-A *state* is what the queue stores about one unfinished record, and a *chunk* has the states of 64
-consecutive offsets (``protocol/pending_jobs.py``). There are two clocks. The delay before another
-attempt counts by the table's clock. A time that the producer has scheduled counts by the wall
-clock, and its state has the flag ``IS_SCHEDULED``.
+There are two clocks. The delay before another attempt counts by the table's clock. A time that the
+producer has scheduled counts by the wall clock, and its state has the flag ``IS_SCHEDULED``.
 
 The *table's clock* is that of the table which stores the queue; it also ends leases. The owner,
 ``queue_state.py``, calls :meth:`Delayed.take_due` as time passes, and makes the returned records

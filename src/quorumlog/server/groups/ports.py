@@ -1,7 +1,7 @@
 """What the leader of a consumer group or a queue needs of the topics that it reads.
 
 The code in this folder knows neither the metadata nor other nodes. ``broker/tables.py`` passes it
-this interface. A *source* is one partition of a topic.
+this interface.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Serves the consumers of a queue, at the leader of the queue's table.
 
 The records of a queue are in a topic. Its table stores which of them are unfinished, and which
-consumer has them (:mod:`.queue_state`). Each consumer has a *lease* in this table, and makes two
+consumer has them (:mod:`.queue_state`). Each consumer has a lease in this table, and makes two
 calls:
 
 1. ``Receive`` gives it records. The delivery is committed before the response is sent, so a new
@@ -12,12 +12,10 @@ Both calls can be repeated. A consumer numbers its ``Receive`` calls with a *seq
 table keeps the last one that got records, or was abandoned, as its *receipt*. A repeated call gets
 the same records. When a lease ends, the leader takes back its records.
 
-A *lane* is one partition that the queue reads. To *redrive* is to deliver dead letters again: their
-topic is then one more lane.
+A *lane* is one partition that the queue reads. During a redrive, the dead-letter topic is one more
+lane.
 
-A ``Source`` names the partition of a lane. A *dead letter* is a record that was rejected or has had
-its last attempt, and is moved to the queue's dead-letter topic. One queue can read several topics,
-and has an :class:`_Open` for each.
+One queue can read several topics, and has an :class:`_Open` for each.
 
 ``broker/tables.py`` creates a server for each replica of such a table, and runs it in the node's
 event loop. The leader's state of the table includes rows that are not committed yet. So a call

@@ -39,10 +39,9 @@ one suspect at a time, so that a further crash makes a dead letter of only that 
 All this runs in the event loop. So the methods that could meet many records count *steps*, and stop
 after ``_STEPS``.
 
-:mod:`.queue_server` calls these methods, and commits the written keys before it
-answers a queue consumer. A reader for each lane fills ``Lane.fresh``. A *dead letter* is a record
-that goes to the queue's dead-letter topic, and a *redrive* delivers those records again. A consumer
-is *lost* if its lease ends while it holds records. These get the flag ``WAS_LOST``.
+:mod:`.queue_server` calls these methods, and commits the written keys before it answers a queue
+consumer. A reader for each lane fills ``Lane.fresh``. A consumer is *lost* if its lease ends while
+it holds records. These get the flag ``WAS_LOST``.
 """
 
 import heapq

@@ -8,10 +8,8 @@ leader of the table reads them in two ways:
 - A :class:`Rereader` reads single records again whose contents are no longer in memory, for another
   attempt (``queue_server.py``) or for the dead-letter topic (``dead_letters.py``).
 
-``queue_server.py`` runs one ``LaneReader`` task for each lane, and the queue delivers the
-records in ``lane.fresh``. A ``Source`` names a partition, and a ``Pending`` is one unfinished
-record. A *dead letter* is a record that was rejected or ran out of attempts. To *redrive* dead
-letters is to deliver them again: the queue then reads its dead-letter topic as a further lane.
+``queue_server.py`` runs one ``LaneReader`` task for each lane, and the queue delivers the records
+in ``lane.fresh``.
 """
 
 import asyncio

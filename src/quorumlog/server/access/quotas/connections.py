@@ -4,8 +4,7 @@ gRPC does not report when a connection begins or ends. So a connection of gRPC o
 its requests: it is *busy* while it has one in progress, and is listed as *idle* for ``LINGER_S``
 after the last. A connection of Kafka's protocol counts as one request that lasts until it ends.
 
-A *principal* is the authenticated name of a caller. The ports of the node call ``enter`` through
-``Tenants.connect``.
+The ports of the node call ``enter`` through ``Tenants.connect``.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
 """Slows callers down to the rates of their quotas, on one node.
 
-A *subject* is what a quota applies to: a principal, or a prefix of names. Each rate of each subject
-has a ``TokenBucket``. The gRPC services, the Kafka port and HTTP do the same with each request:
+Each rate of each subject has a ``TokenBucket``. The gRPC services, the Kafka port and HTTP do the
+same with each request:
 
 1. ``Rates.book`` books its cost in the buckets of all subjects that it concerns.
 2. The request waits for the resulting ``Turn``, until all *earlier* bookings are paid off.

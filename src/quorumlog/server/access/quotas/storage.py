@@ -1,8 +1,7 @@
 """Enforces the quota ``stored_bytes``: refuses writes for a subject that stores too much.
 
-A *subject* is what a quota applies to: the principal that owns a topic, or a prefix of topic names.
-Its partitions lie on many nodes, and asking them all before each write would be far too slow. So
-each node keeps an estimate::
+The partitions of a quota's subject lie on many nodes, and asking them all before each write would
+be far too slow. So each node keeps an estimate::
 
     used = the sizes that all nodes last reported + what this node has accepted since
 

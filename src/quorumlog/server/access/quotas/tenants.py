@@ -1,7 +1,7 @@
 """What all protocols of a node share to enforce quotas.
 
 The gRPC services, the Kafka port and HTTP use one ``Tenants``, so a client cannot multiply its
-quota by using several protocols. A *subject* is a principal or a prefix of names that has a quota.
+quota by using several protocols.
 
 A *limit* is one kind of quota, such as ``requests_s``. ``api/quotas_service.py`` calls the two
 ``use_`` methods to show how much of each limit is in use.

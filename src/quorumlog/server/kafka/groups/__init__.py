@@ -1,9 +1,8 @@
 """Kafka's consumer groups. In a classic one a member assigns, and in the new protocol the node.
 
-A group is stored as a table, or as a part of the table that many groups share (``names``). The node
-that leads the table is its *coordinator*. ``rebalance`` has the rules of a group, ``stored`` its
-members as keys, and ``coordinator`` connects the two. ``positions`` has the committed offsets. The
-handlers of requests begin in ``calls``.
+``names`` finds the table of a group. ``rebalance`` has the rules of a group, ``stored`` its members
+as keys, and ``coordinator`` connects the two. ``positions`` has the committed offsets. The handlers
+of requests begin in ``calls``.
 
 For the new protocol, ``seated`` has the rules, ``seats`` the keys, ``migration`` its classic
 members, ``timing`` the settings, and ``overview`` what admin clients see.

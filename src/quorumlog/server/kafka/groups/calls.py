@@ -1,14 +1,7 @@
 """The steps that Kafka's requests about consumer groups share.
 
-A group is stored as a table, which has its members and its committed positions. The node that leads
-the table is the group's *coordinator*. A handler begins with :func:`checked_table`, because the
-coordinator reads and writes the table with the permissions of a node.
-
-That table is the group's own, or its part of the *shared table*, which has a name as a table does.
-
-``Call`` is one request with its caller and the node. ``call.client`` has the caller's permissions.
-A ``Refusal`` is an error that has one of Kafka's codes, and a ``LedGroup`` is the state of a group
-in the memory of its coordinator.
+A handler begins with :func:`checked_table`, because the coordinator reads and writes the group's
+table with the permissions of a node. A group's part of the shared table has a name as a table does.
 """
 
 from typing import NamedTuple

@@ -9,9 +9,8 @@ commit. So a coordinator that was deposed can neither begin a generation nor giv
 
 ``rebalance.Group`` has the rules of a classic group, and ``SeatedGroup`` those of a group that the
 node assigns. At most one of them has members. :class:`LedGroup` connects both to their table, and
-:class:`Coordinator` keeps all of them for the handlers of requests. A *generation* is the result of
-one rebalance. The keys of the members belong to a *lease* of the table, so they disappear when no
-coordinator renews it.
+:class:`Coordinator` keeps all of them for the handlers of requests. The keys of the members belong
+to a lease of the table, so they disappear when no coordinator renews it.
 """
 
 import asyncio

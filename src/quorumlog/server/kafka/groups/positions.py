@@ -1,7 +1,7 @@
 """The committed offsets of a consumer group of Kafka's clients, as keys of the group's table.
 
-They are the same keys that *native* members use, those with quorumlog's client. So a group can move
-from one kind of client to the other. Each partition (a ``Source``) has two keys:
+They are the same keys that native members use. So a group can move from one kind of client to the
+other. Each partition (a ``Source``) has two keys:
 
 - Its *position* is the offset of the next record to read.
 - Its *note* has what else a Kafka commit has: a leader epoch, a text, and the time. A note applies

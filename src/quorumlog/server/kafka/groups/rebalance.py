@@ -16,10 +16,10 @@ Each completed round of joins begins a new *generation*, and requests of an olde
 (``group.instance.id``). It can restart and keep its partitions, and its former self is then
 *fenced*.
 
-The *coordinator* (``coordinator.py``) is the node that serves the group. It calls :class:`Group`
-with the time, for each request and regularly for ``expire``, and stores the group when its
-``version`` has changed. A request that waits for other members leaves a ``Reply``, which a later
-call answers. The leader here is a client, and not the leader of a partition.
+The coordinator (``coordinator.py``) calls :class:`Group` with the time, for each request and
+regularly for ``expire``, and stores the group when its ``version`` has changed. A request that
+waits for other members leaves a ``Reply``, which a later call answers. The leader here is a client,
+and not the leader of a partition.
 """
 
 from collections import Counter

@@ -11,8 +11,8 @@ Only after the release does the assignor give the partition to another seat. Eac
 the member a new *epoch*, so a request shows which answers its sender has got. The partitions that
 stay are not touched, and no member waits for all others.
 
-A *static* member has a name of its own, its *instance*. When it leaves it is *away*, and its seat
-waits for one session. Classic members can be in the group too (``migration.py``).
+The name of a static member is its *instance*. When it leaves it is *away*, and its seat waits for
+one session. Classic members can be in the group too (``migration.py``).
 """
 
 from collections.abc import Collection, Iterable, Mapping

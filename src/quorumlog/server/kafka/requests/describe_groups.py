@@ -1,11 +1,11 @@
 """DescribeGroups: the state and the members of consumer groups.
 
-Admin clients and consoles send it to the *coordinator* of a group, which is the leader of the
-group's table. The coordinator answers from memory. Any other node reads the table, and answers too.
+Admin clients and consoles send it to the coordinator of a group. The coordinator answers from
+memory. Any other node reads the table, and answers too.
 
-*Native* members, which use quorumlog's client, are shown as the members of a stable group without
-assignments. A group that does not exist has the state "Dead". From version 6 on, it is an error.
-As in Kafka, so has a group of the new protocol, for which there is ConsumerGroupDescribe.
+Native members are shown as the members of a stable group without assignments. A group that does not
+exist has the state "Dead". From version 6 on, it is an error. As in Kafka, so has a group of the
+new protocol, for which there is ConsumerGroupDescribe.
 
 The state "Empty" means that the table exists and the group has no members. If a group has members
 of Kafka's protocol, only those are shown. ``API`` declares the request: ``_handle`` answers it, and

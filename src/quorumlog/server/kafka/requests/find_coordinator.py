@@ -1,8 +1,8 @@
 """FindCoordinator: tells a client to which broker it sends the requests about a consumer group.
 
-That broker is the group's *coordinator*. A group is stored as a table here, and its coordinator is
-the node that leads the table. A client asks again whenever a request fails with NOT_COORDINATOR.
-From version 4 on, a request has several keys, each with an answer of its own.
+That broker is the group's coordinator (``kafka/groups/coordinator.py``). A client asks again
+whenever a request fails with NOT_COORDINATOR. From version 4 on, a request has several keys, each
+with an answer of its own.
 
 A producer with ``transactional.id`` begins with this request too, for the coordinator of its
 transactions. That is the leader of the table of transactional ids, which the first such request

@@ -1,13 +1,12 @@
 """JoinGroup: the first round of a rebalance, in which a consumer group shares out its partitions.
 
 Each member sends its *protocols*: the ways of assigning that it knows, each with its subscription.
-The response waits until all members have joined, or their time is over. It names the new
-*generation* of the group, and one member as its *leader*. Only the leader gets all subscriptions.
-It computes the assignment, and sends it with SyncGroup.
+The response waits until all members have joined, or their time is over. It names the new generation
+of the group, and one member as its *leader*. Only the leader gets all subscriptions. It computes
+the assignment, and sends it with SyncGroup.
 
-Each group is stored in a table, which its first join creates. The node that leads this table is the
-group's *coordinator*, and any other node refuses the request. ``kafka/groups/rebalance.py`` has the
-rules.
+The first join creates the group. Any node but the group's coordinator refuses the request.
+``kafka/groups/rebalance.py`` has the rules.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
 """LeaveGroup: removes members from a consumer group, without waiting for their sessions to end.
 
-A consumer sends it when it closes, and an admin client to remove *static* members, which have a
-``group.instance.id`` and do not leave by themselves. The remaining members rebalance. The response
-waits until the change is committed in the group's table.
+A consumer sends it when it closes, and an admin client to remove static members, which do not leave
+by themselves. The remaining members rebalance. The response waits until the change is committed in
+the group's table.
 """
 
 from typing import Final

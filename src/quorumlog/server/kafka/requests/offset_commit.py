@@ -1,14 +1,10 @@
 """OffsetCommit: stores how far a consumer group has read partitions.
 
-A member commits with its *generation*, the number of the group's last rebalance. The write has that
-generation as a condition, so a member that has lost its partitions cannot move their positions. In
-the new protocol, the member's epoch takes its place (``kafka/groups/seated.py``). An *outsider*
-commits without a generation: a tool that resets a group, or a consumer that chooses its own
-partitions. It may commit only while the group has no members.
-
-The positions and the members are keys in the group's *table*, a replicated key-value store. The
-node that leads the table is the *coordinator*. There, ``led`` is the group in memory. A ``Source``
-is a topic and a partition.
+A member commits with its generation. The write has that generation as a condition, so a member that
+has lost its partitions cannot move their positions. In the new protocol, the member's epoch takes
+its place (``kafka/groups/seated.py``). An *outsider* commits without a generation: a tool that
+resets a group, or a consumer that chooses its own partitions. It may commit only while the group
+has no members.
 
 A client that gets no response in time closes its connection, and sends its next commit on another
 one. The first commit is then dropped, or stored before the second. But a commit has no sequence
