@@ -261,7 +261,7 @@ async def test_compacted_tables_continue_on_three_nodes(tmp_path, monkeypatch):
                 await client.transfer_leadership("t", 0, node.node_id)
             await asyncio.sleep(0.1)
         # A follower serves reads only if it knows why rows are missing.
-        follower = first.broker.tables.server_of(1).replica
+        follower = first._broker.tables.server_of(1).replica
         await until(lambda: not follower.term and follower.is_whole)
         assert (await table.get("a")).value == b"new"
 

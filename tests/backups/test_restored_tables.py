@@ -128,11 +128,11 @@ async def test_a_restored_lease_cannot_be_used_and_keeps_its_lock_until_it_ends(
             (LockLost, pb.Command(announce=pb.Announce(lease=token))),
         ]:
             with pytest.raises(error):
-                await table.port.write(command)
+                await table._port.write(command)
         with pytest.raises(LeaseEnded):
-            await table.port.read_lock(pb.ReadLockRequest(lock="l", lease=token))
+            await table._port.read_lock(pb.ReadLockRequest(lock="l", lease=token))
         receiving = pb.ReceiveRequest(topic="jobs", lease=worker, max_records=1, sequence=1)
-        queue = client.table("quorumlog-queue.q").port
+        queue = client.table("quorumlog-queue.q")._port
         with pytest.raises(LeaseEnded):
             await queue.call("Receive", receiving, pb.ReceiveResponse)
         assert await table.lock("l").try_acquire() is None
@@ -234,4 +234,4 @@ async def test_a_restored_table_is_replicated_compacted_and_read_at_a_follower(t
             await until(is_compacted)
             assert await table.put("k", b"") > revision
             with pytest.raises(LeaseEnded):
-                await table.port.write(pb.Command(renew=token))
+                await table._port.write(pb.Command(renew=token))

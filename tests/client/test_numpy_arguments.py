@@ -295,9 +295,9 @@ def _log(log: Any) -> None:
     assert _values(log.read_key(b"k", 1)) == [b"c"]
     assert [log.offset_for_time(each) for each in (0, PAST, FUTURE)] == [0, 0, 3]
     assert log.version_at(b"k", 1) == 1
-    assert _values(log.open_reader(2).read(wait=False)) == [b"c"]
+    assert _values(log._open_reader(2).read(wait=False)) == [b"c"]
     with pytest.raises(TimeoutError):
-        log.open_reader(FUTURE).read(wait=True, timeout_s=SHORT_S)
+        log._open_reader(FUTURE).read(wait=True, timeout_s=SHORT_S)
     log.truncate_key(b"k", 1)
     log.delete_before(1)
 
@@ -569,7 +569,7 @@ _TIMES = [
 def _read_back(event: Any, codec: str = "json") -> Any:
     types = EventTypes(codec=codec)
     types.add(type(event), "e")
-    return types.decode(types.encode("e", event))
+    return types._decode(types._encode("e", event))
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
@@ -631,7 +631,7 @@ def test_what_is_neither_a_number_nor_a_time_is_an_invalid_argument(value: Any) 
             quorumlog.deliver_after,
             quorumlog.deliver_at,
             log.offset_for_time,
-            log.open_reader,
+            log._open_reader,
             lambda start: client.queue("t", "g", start=start),
             lambda ttl_s: client.lock("l", ttl_s=ttl_s),
             lambda timeout_s: client.producer("t", delivery_timeout_s=timeout_s),

@@ -58,7 +58,7 @@ class Counting:
         awaited = pb.Command(await_parts=ALL_TRANSACTIONS)
 
         async def is_delivered() -> bool:
-            return not (await self._source.port.write(awaited)).has_pending_parts
+            return not (await self._source._port.write(awaited)).has_pending_parts
 
         await until(is_delivered, LIMIT_S)
         source, mirror = await self._source.get("number"), await self._mirror.get("number")

@@ -68,6 +68,7 @@ def _members(kind: type) -> set[str]:
             if inspect.isfunction(base.__init__):
                 steps = dis.get_instructions(base.__init__)
                 found |= {each.argval for each in steps if each.opname == "STORE_ATTR"}
+    found -= set(getattr(kind, "_former_names", ()))  # which release 0.8 hides
     return {name for name in found if not name.startswith("_")}
 
 

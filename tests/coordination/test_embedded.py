@@ -317,7 +317,7 @@ def test_run_in_a_thread_begins_again_after_a_loss_and_close_ends_it():
 
     async def lose(lease):
         lease._keeper.cancel()
-        await lease.port.write(pb.Command(revoke=lease.id))
+        await lease._port.write(pb.Command(revoke=lease.id))
 
     with quorumlog.open_tables(None) as tables, pytest.raises(Closed):
         tables.election("e").run(work)

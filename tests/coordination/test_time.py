@@ -153,7 +153,7 @@ async def test_a_lease_is_lost_in_time_if_its_renewals_fail(client):
 
     table = client.table("t1")
     lease = await table.lease(0.1)
-    table.port.write = fail
+    table._port.write = fail
     await lease.lost.wait()
     assert lease.remaining_s > 0.024
 
@@ -268,7 +268,7 @@ async def test_poll_returns_in_time_while_other_keys_change(client):
     table = client.table("t1")
     async with table.watch(key="a") as watch, asyncio.timeout(0.5):
         assert await watch.poll(0.0105) == []
-        watch_at_once, table.port.watch = table.port.watch, slowly
+        watch_at_once, table._port.watch = table._port.watch, slowly
         assert await watch.poll(0.05) == []
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-import quorumlog
 from compatibility.names import released
 from docs.examples import ROOT
 from tools.python_api import exported
@@ -107,19 +106,3 @@ def test_the_names_of_classes_for_asyncio_begin_with_async():
             methods = [each for each in members(kind) if not each.endswith("_async")]
             if any(inspect.iscoroutinefunction(getattr(kind, each, None)) for each in methods):
                 assert name.startswith("Async")
-
-
-def test_former_names_are_not_listed():
-    for kind in CLASSES:
-        for name in getattr(kind, "_former_names", ()):
-            assert hasattr(kind, name)
-            assert name not in {*dir(kind), *members(kind)}
-
-
-def test_former_names_work():
-    with quorumlog.open(None) as log:
-        log.on_fenced = print
-        assert (log.has_key_index, log.commits, log._on_fenced) == (False, log._commits, print)
-        assert "commits" not in dir(log)
-    with pytest.raises(quorumlog.Closed):
-        log.check_open()

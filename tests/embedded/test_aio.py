@@ -156,7 +156,7 @@ async def test_appends_wait_for_the_limit_and_get_their_offsets_in_order() -> No
     appends = [asyncio.create_task(bench.log.append(b"%d" % n * 150)) for n in range(10)]
     await turns()
     assert bench.log._waiting_bytes.held_bytes <= 1000
-    assert 1 <= bench.log._log.commits.waiting < 10
+    assert 1 <= bench.log._log._commits.waiting < 10
     steps = 0
     while bench.flush.waiting:
         bench.flush.step()
@@ -183,7 +183,7 @@ async def test_a_cancelled_append_does_not_affect_others() -> None:
     bench.flush.is_free = False
     appends = [asyncio.create_task(bench.log.append(b"%d" % n * 150)) for n in range(9)]
     await turns()
-    waiting = bench.log._log.commits.waiting
+    waiting = bench.log._log._commits.waiting
     # One that is in the log, one that waits for the limit.
     cancelled = [0, waiting + 1]
     for number in cancelled:
@@ -323,7 +323,7 @@ async def test_close_writes_appended_batches_and_refuses_those_over_the_limit() 
     bench.flush.is_free = False
     appends = [asyncio.create_task(bench.log.append(b"%d" % n * 150)) for n in range(9)]
     await turns()
-    inside = bench.log._log.commits.waiting
+    inside = bench.log._log._commits.waiting
     closing = [asyncio.create_task(bench.log.close()) for _ in range(2)]
     await turns()
     closing[0].cancel()
@@ -386,7 +386,7 @@ async def test_compression_does_not_block_the_event_loop_or_reorder_appends() ->
         for value in pair
     ]
     await turns()
-    assert (bench.log._log.commits.waiting, bench.log.end_offset) == (0, 0)
+    assert (bench.log._log._commits.waiting, bench.log.end_offset) == (0, 0)
     # One that is compressed now, one that waits for its turn.
     appends[0].cancel()
     appends[4].cancel()

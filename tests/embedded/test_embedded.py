@@ -123,14 +123,14 @@ def test_concurrent_threads_get_distinct_offsets_and_share_flushes() -> None:
 
 def test_appends_that_wait_for_a_flush_share_the_next_one() -> None:
     disk, log = simulated()
-    log.commits.flush_mutex.acquire()
+    log._commits.flush_mutex.acquire()
     threads = [threading.Thread(target=log.append, args=(b"x",)) for _ in range(8)]
     for thread in threads:
         thread.start()
-    while log.commits.waiting < 8:
+    while log._commits.waiting < 8:
         threading.Event().wait(0.001)
     before = disk.calls["sync"]
-    log.commits.flush_mutex.release()
+    log._commits.flush_mutex.release()
     for thread in threads:
         thread.join()
     assert disk.calls["sync"] == before + 1
@@ -272,10 +272,10 @@ def test_an_append_works_again_after_a_rollback_that_needed_space() -> None:
     disk = DiskThatIsFullFromASecondSegmentOn(Random(1))
     log = EmbeddedLog(disk, DIRECTORY, LogConfig(segment_bytes=2048), FixedClock())
     log.append(b"before")
-    tickets = [log.commits.submit(log.drafter.of_values([b"x" * 900])) for _ in range(3)]
+    tickets = [log._commits.submit(log._drafter.of_values([b"x" * 900])) for _ in range(3)]
     disk.is_armed = True
     with pytest.raises(DiskFull, match="rolled back"):
-        log.commits.commit(tickets[2])
+        log._commits.commit(tickets[2])
     disk.is_full = False
     assert log.append(b"after") == 1
     log.close()
@@ -295,13 +295,13 @@ def test_on_a_full_disk_all_waiting_threads_get_the_error() -> None:
         except DiskFull:
             outcomes.append("full")
 
-    log.commits.flush_mutex.acquire()
+    log._commits.flush_mutex.acquire()
     threads = [threading.Thread(target=append) for _ in range(6)]
     for thread in threads:
         thread.start()
-    while log.commits.waiting < 6:
+    while log._commits.waiting < 6:
         threading.Event().wait(0.001)
-    log.commits.flush_mutex.release()
+    log._commits.flush_mutex.release()
     for thread in threads:
         thread.join()
     assert outcomes == ["full"] * 6

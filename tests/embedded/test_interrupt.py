@@ -352,7 +352,7 @@ def signal_when(is_time: Callable[[], bool]) -> Iterator[None]:
 
 def test_a_thread_that_waits_for_a_flush_can_be_interrupted() -> None:
     log = opened(SimDisk(Random(1)))
-    with log.commits.flush_mutex, signal_when(lambda: log.commits.waiting == 1):
+    with log._commits.flush_mutex, signal_when(lambda: log._commits.waiting == 1):
         log.append(b"interrupted")
     assert log.append(b"after") == 1
     assert contents(log) == [b"interrupted", b"after"]
@@ -362,12 +362,12 @@ def test_a_thread_that_waits_for_a_flush_can_be_interrupted() -> None:
 def test_a_thread_that_waits_at_a_gate_can_be_interrupted() -> None:
     log = opened(SimDisk(Random(1)))
     offsets: list[int] = []
-    with log.commits.flush_mutex:
+    with log._commits.flush_mutex:
         leader = Thread(target=lambda: offsets.append(log.append(b"leader")))
         leader.start()
-        while not log.commits.waiting:
+        while not log._commits.waiting:
             Event().wait(0.001)
-        with signal_when(lambda: log.commits.waiting == 2):
+        with signal_when(lambda: log._commits.waiting == 2):
             log.append(b"interrupted")
     leader.join()
     assert offsets == [0]
@@ -381,13 +381,13 @@ def test_another_thread_flushes_if_the_flushing_one_is_interrupted() -> None:
     offsets: list[int] = []
 
     def append_behind() -> None:
-        while log.commits.waiting < 1:
+        while log._commits.waiting < 1:
             Event().wait(0.001)
         offsets.append(log.append(b"behind"))
 
     behind = Thread(target=append_behind)
     behind.start()
-    with log.commits.flush_mutex, signal_when(lambda: log.commits.waiting == 2):
+    with log._commits.flush_mutex, signal_when(lambda: log._commits.waiting == 2):
         log.append(b"interrupted")
     behind.join()
     assert offsets == [1]
@@ -397,7 +397,7 @@ def test_another_thread_flushes_if_the_flushing_one_is_interrupted() -> None:
 
 def test_a_reader_at_the_end_of_the_log_can_be_interrupted() -> None:
     log = opened(SimDisk(Random(1)))
-    with signal_when(lambda: log.commits.followers == 1):
+    with signal_when(lambda: log._commits.followers == 1):
         next(log.read(follow=True))
     assert log.append(b"after") == 0
     assert contents(log) == [b"after"]

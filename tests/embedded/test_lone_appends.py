@@ -54,7 +54,9 @@ def test_the_files_are_those_that_group_commit_writes(
                 log.flush()
             if number == 100:
                 log.delete_before(50)
-            states.append((list(log.read(offset)), log.source.commit_floor, hash(str(files(disk)))))
+            states.append(
+                (list(log.read(offset)), log._source.commit_floor, hash(str(files(disk))))
+            )
         states.append(list(log.read()))
         log.close()
         return [*states, files(disk)]
@@ -74,8 +76,8 @@ def test_an_append_may_arrive_during_the_flush_of_another(
     flush, tickets = Log.flush, []
 
     def submit() -> None:
-        body = log.source.slice(1, 1)[0].body
-        tickets.append(log.commits.submit(Draft.of(body, 1)))
+        body = log._source.slice(1, 1)[0].body
+        tickets.append(log._commits.submit(Draft.of(body, 1)))
 
     def flush_with_company(source: Log) -> Flushed:
         monkeypatch.undo()
@@ -89,7 +91,7 @@ def test_an_append_may_arrive_during_the_flush_of_another(
     monkeypatch.setattr(Log, "flush", flush_with_company)
     assert log.append(b"second") == 1
     assert (log.end_offset, tickets[0].is_done) == (2 + is_covered, is_covered)
-    assert log.commits.commit(tickets[0]) == 2
+    assert log._commits.commit(tickets[0]) == 2
     assert values(log) == [b"first", b"second", b"first"]
 
 
@@ -97,7 +99,7 @@ def test_few_batches_stay_in_memory() -> None:
     log = started(SimDisk(Random(1)), LogConfig(fsync="never"))
     for _ in range(800):
         log.append(b"small")
-    assert 256 <= log.source.next_index - log.source.memory_index <= 512
+    assert 256 <= log._source.next_index - log._source.memory_index <= 512
 
 
 def test_the_expected_end_is_checked() -> None:
@@ -133,7 +135,7 @@ def test_a_reader_at_the_end_gets_the_record() -> None:
     read: list[bytes | None] = []
     reader = Thread(target=lambda: read.append(next(log.read(1, follow=True)).value), daemon=True)
     reader.start()
-    while not log.commits.followers:
+    while not log._commits.followers:
         Event().wait(0.001)
     log.append(b"second")
     reader.join()

@@ -235,7 +235,7 @@ def test_readers_at_the_end_of_a_fenced_log_get_the_error() -> None:
         readers = [threading.Thread(target=follow) for _ in range(2)]
         for reader in readers:
             reader.start()
-        while log.commits.followers < 2:
+        while log._commits.followers < 2:
             threading.Event().wait(0.001)
         with failing(SimDisk, "count", OSError(5, "I/O error")), pytest.raises(LogFenced):
             log.append(b"y") if call == "append" else log.flush()

@@ -71,7 +71,7 @@ def test_a_subscription_is_collected_during_an_append():
         waiting = Thread(target=list, args=[subscription.subscription])
         waiting.start()
         del subscription
-        with application.recorder._log.commits.mutex:
+        with application.recorder._log._commits.mutex:
             gc.collect()
         waiting.join()
 
@@ -83,7 +83,7 @@ from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 application = Application()
 application.save(Aggregate())
-application.recorder._log.commits.mutex.acquire()
+application.recorder._log._commits.mutex.acquire()
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60)
     assert (ended.returncode, ended.stderr) == (0, b"")

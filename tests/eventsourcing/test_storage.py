@@ -161,7 +161,7 @@ def test_the_log_of_a_view_is_compacted(factory, tmp_path):
     for number in range(1, 11):
         recorder.insert_tracking(Tracking("shop", number), {"count": b"%d" % number})
     log = recorder._log
-    log.source.roll()
+    log._source.roll()
     log.flush()
     log.housekeep()
     factory.close()

@@ -95,7 +95,7 @@ orders = st.builds(
 
 def stored(types: EventTypes, data: Any) -> Any:
     """``data`` after it was encoded and decoded."""
-    return types.decode(types.encode(None, data))
+    return types._decode(types._encode(None, data))
 
 
 @pytest.mark.long
@@ -126,13 +126,13 @@ def test_a_pydantic_model_is_read_as_it_was_written(codec: str) -> None:
     "data", [b'{"a":1}', b' {"a": 1}', b'{"a":1}\n', '{"a":1}'.encode("utf-16")]
 )
 def test_json_of_other_writers_is_decoded(data: bytes) -> None:
-    assert EventTypes().decoder("placed", "json", 1)(data) == {"a": 1}
+    assert EventTypes()._decoder("placed", "json", 1)(data) == {"a": 1}
 
 
 @pytest.mark.parametrize("data", [b"", b'{"a":1}{}', b'{"a":', b'"\xff"'])
 def test_invalid_json_is_undecodable(data: bytes) -> None:
     with pytest.raises(UndecodableEvent):
-        EventTypes().decoder("placed", "json", 1)(data)
+        EventTypes()._decoder("placed", "json", 1)(data)
 
 
 @pytest.mark.long
@@ -219,12 +219,12 @@ class Renamed:
 def test_old_events_are_upgraded_step_by_step() -> None:
     old = EventTypes()
     old.add(dict, "named")
-    first = old.encode("named", {"first": "Ada", "last": "Lovelace"})
+    first = old._encode("named", {"first": "Ada", "last": "Lovelace"})
 
     types = EventTypes()
     types.add(Renamed, "named", version=3)
     with pytest.raises(UndecodableEvent, match=r"version 1: .* EventTypes.upgrade\('named', 1\)"):
-        types.decode(first)
+        types._decode(first)
 
     @types.upgrade("named", 1)
     def join_names(data: dict[str, Any]) -> dict[str, Any]:
@@ -234,12 +234,12 @@ def test_old_events_are_upgraded_step_by_step() -> None:
     def rename(data: dict[str, Any]) -> dict[str, Any]:
         return {"full_name": data["name"]}
 
-    assert types.decode(first) == Renamed("Ada Lovelace")
-    newest = types.encode(None, Renamed("Ada", 7))
+    assert types._decode(first) == Renamed("Ada Lovelace")
+    newest = types._encode(None, Renamed("Ada", 7))
     assert newest.schema == 3
-    assert types.decode(newest) == Renamed("Ada", 7)
+    assert types._decode(newest) == Renamed("Ada", 7)
     with pytest.raises(UndecodableEvent, match="version 3, and this program knows"):
-        old.decode(newest)
+        old._decode(newest)
 
 
 def test_data_that_does_not_fit_its_class_is_named_without_its_contents() -> None:
@@ -255,14 +255,14 @@ def test_data_that_does_not_fit_its_class_is_named_without_its_contents() -> Non
         ([], "not a dict"),
     ):
         with pytest.raises(UndecodableEvent, match=message) as caught:
-            types.decode(plain.encode("line added", data))
+            types._decode(plain._encode("line added", data))
         assert "secret" not in str(caught.value)
     for line, message in ((Line(5, Decimal(1)), "product: not str"), (Line("", 1), "price: not")):  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match=message):
-            types.encode(None, line)
+            types._encode(None, line)
     # A field that the class does not have any more is ignored.
-    assert types.decode(
-        plain.encode("line added", {"product": "x", "price": "1", "old": 1})
+    assert types._decode(
+        plain._encode("line added", {"product": "x", "price": "1", "old": 1})
     ) == Line("x", Decimal(1))
 
 

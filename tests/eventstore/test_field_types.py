@@ -79,17 +79,17 @@ def types_for(event, codec="json"):
 
 def written(hint, value):
     event = data(hint, value)
-    return json.loads(types_for(event).encode(None, event).value)["x"]
+    return json.loads(types_for(event)._encode(None, event).value)["x"]
 
 
 def stored(hint, value, codec="json"):
     event = data(hint, value)
     types = types_for(event, codec)
-    return types.decode(types.encode(None, event)).x
+    return types._decode(types._encode(None, event)).x
 
 
 def read(hint, plain):
-    return types_for(data(hint, None)).decode(EventTypes().encode("event", {"x": plain})).x
+    return types_for(data(hint, None))._decode(EventTypes()._encode("event", {"x": plain})).x
 
 
 def typed(value):
@@ -306,7 +306,7 @@ from dataclasses import make_dataclass
 from quorumlog.eventstore import EventTypes
 types, cls = EventTypes(), make_dataclass("Event", [("x", set[frozenset[str] | str | None])])
 types.add(cls, "event")
-print(types.encode(None, cls({*"cab", None, frozenset("zx"), frozenset("y")})).value.decode())
+print(types._encode(None, cls({*"cab", None, frozenset("zx"), frozenset("y")})).value.decode())
 """
     for seed in "12":
         environment = {**os.environ, "PYTHONHASHSEED": seed}

@@ -36,12 +36,12 @@ def types_for(event: Any, codec: str = "json") -> EventTypes:
 
 def stored(event: Any, codec: str = "json") -> Any:
     types = types_for(event, codec)
-    return types.decode(types.encode(None, event))
+    return types._decode(types._encode(None, event))
 
 
 def stored_plain(plain: Any, codec: str) -> Any:
     types = EventTypes(codec=codec, codecs={"own": OWN})
-    return types.decode(types.encode("event", plain))
+    return types._decode(types._encode("event", plain))
 
 
 @pytest.mark.parametrize("name", [*MISREAD_BY_0_2, *EQUAL])
@@ -56,10 +56,10 @@ def test_an_event_that_loses_nothing_is_accepted(name: str) -> None:
     event = HARMLESS[name]
     for codec in CODECS:
         types = types_for(event, codec)
-        written = types.encode(None, event)
-        read = types.decode(written)
+        written = types._encode(None, event)
+        read = types._decode(written)
         assert read is not event
-        assert types.encode(None, read) == written
+        assert types._encode(None, read) == written
 
 
 @pytest.mark.parametrize("name", REFUSED)
@@ -105,13 +105,13 @@ def test_a_refused_event_appends_nothing(open_store: Callable[..., Any]) -> None
     ],
 )
 def test_data_with_aliases_from_other_writers_and_upgrades_is_read(cls: Any, plain: Any) -> None:
-    written = EventTypes().encode("event", plain)
+    written = EventTypes()._encode("event", plain)
     expected = cls.model_validate(plain)
-    assert types_for(expected).decode(written) == expected
+    assert types_for(expected)._decode(written) == expected
     types = EventTypes()
     types.add(cls, "event", version=2)
     types.upgrade("event", 1)(lambda old: old)
-    assert types.decode(written) == expected
+    assert types._decode(written) == expected
 
 
 def test_an_upgrade_gets_and_may_return_the_names_of_fields() -> None:
@@ -119,12 +119,12 @@ def test_an_upgrade_gets_and_may_return_the_names_of_fields() -> None:
     types = EventTypes()
     types.add(classes.Refunded, "event", version=2)
     types.upgrade("event", 1)(lambda old: {"amount_cents": old["amount_cents"] * 2})
-    assert types.decode(types_for(refund).encode(None, refund)).amount_cents == 1000
+    assert types._decode(types_for(refund)._encode(None, refund)).amount_cents == 1000
 
 
 @pytest.mark.parametrize("plain", [{"net": 3}, {"net": 3, "gross": "of an older type"}])
 def test_a_field_without_init_that_is_new_or_changed_is_set_by_its_class(plain: Any) -> None:
-    assert types_for(classes.Derived(3)).decode(EventTypes().encode("event", plain)).gross == 6
+    assert types_for(classes.Derived(3))._decode(EventTypes()._encode("event", plain)).gross == 6
 
 
 class Early(classes.Camel):
@@ -140,8 +140,8 @@ class Later(classes.Camel):
 
 
 def test_a_model_may_be_registered_before_the_classes_of_its_fields_exist() -> None:
-    written = EventTypes().encode("event", {"later_one": {"item_count": 2}})
-    assert EARLY_TYPES.decode(written).later_one.item_count == 2
+    written = EventTypes()._encode("event", {"later_one": {"item_count": 2}})
+    assert EARLY_TYPES._decode(written).later_one.item_count == 2
 
 
 def test_a_protobuf_message_that_is_too_deep_to_be_parsed_is_refused() -> None:
@@ -175,16 +175,16 @@ def test_a_class_whose_events_expire_is_refused_when_it_is_registered(annotation
 @pytest.mark.parametrize("value", [1, (1, 2)])
 def test_the_check_does_not_warn_of_deprecated_fields(value: Any) -> None:
     event = model(Any, value, pydantic.Field(deprecated="use another field"))
-    assert types_for(event).encode(None, event).value
+    assert types_for(event)._encode(None, event).value
 
 
 def test_a_codec_that_is_meant_to_lose_something_is_not_verified() -> None:
     as_text: Codec[Any] = Codec(lambda plain: json.dumps(plain, default=str).encode(), json.loads)
     event = NewEvent({"id": UUID(int=1)}, "event")
     with pytest.raises(InvalidArgument, match="id: the UUID would be read back as str"):
-        EventTypes(codecs={"json": as_text}).encode(event.type, event.data)
+        EventTypes(codecs={"json": as_text})._encode(event.type, event.data)
     types = EventTypes(codecs={"json": replace(as_text, verify=False)})
-    assert types.decode(types.encode(event.type, event.data)) == {"id": str(UUID(int=1))}
+    assert types._decode(types._encode(event.type, event.data)) == {"id": str(UUID(int=1))}
 
 
 def test_keys_that_are_numbers_are_refused_in_json_and_kept_in_msgpack() -> None:
@@ -290,5 +290,5 @@ def test_a_value_that_equals_no_copy_of_itself_is_accepted() -> None:
 def test_the_first_append_warns_of_a_sequence_that_returns_unequal(event, difference) -> None:
     types = types_for(event)
     with pytest.warns(RuntimeWarning, match=difference) as caught:
-        assert types.encode(None, event) == types.encode(None, event)
+        assert types._encode(None, event) == types._encode(None, event)
     assert len(caught) == 1

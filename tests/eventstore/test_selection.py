@@ -53,6 +53,6 @@ def test_an_encrypted_event_is_never_cut():
 def test_a_reader_of_release_0_2_returns_what_equals_a_list():
     with quorumlog.open(None, key_index=True) as log:
         log.append_batch([b"a", b"b"])
-        records, expected = log.open_reader(0).read(wait=False), list(log.read_versioned(0))
+        records, expected = log._open_reader(0).read(wait=False), list(log.read_versioned(0))
         assert (records, records[-1], records[:1]) == (expected, expected[1], expected[:1])
         assert records != expected[:1]

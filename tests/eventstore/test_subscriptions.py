@@ -136,7 +136,7 @@ def test_a_dropped_generator_ends_its_subscription_during_an_append() -> None:
     with ThreadPoolExecutor(1) as thread, quorumlog.open(None, key_index=True) as log:
         dropped: Any = response(EventStore(log))
         next(dropped)
-        with log.commits.mutex:
+        with log._commits.mutex:
             thread.submit(dropped.close).result(30)
 
 
@@ -246,7 +246,7 @@ def test_idle_threads_read_nothing_and_end_with_a_stop_or_the_store(reads: list[
         subscriptions = [store.subscribe(**chosen) for chosen in IDLE]
         assert all(take(each, 1) == [(0,)] for each in subscriptions)
         *woken, stopped, closed = (threads.submit(each.next_batch) for each in subscriptions)
-        wait_for("all wait", lambda: len(log.commits.watches.active) == len(IDLE))
+        wait_for("all wait", lambda: len(log._commits.watches.active) == len(IDLE))
         for _ in range(20):
             store.append("other", noted(0))
         store.append("a", NewEvent(1, "rare"))

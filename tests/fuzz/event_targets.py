@@ -43,11 +43,11 @@ def _target(codec: str) -> Target:
     types = _types(codec)
     part = _Payment(Decimal("1.50"), datetime(2026, 1, 2), "cash", [])  # noqa: DTZ001
     whole = _Payment(Decimal(7), part.at, "card", ["ü", ""], (part, part), b"\xff\x00")
-    stored = [types.encode(None, each) for each in (part, whole)]
+    stored = [types._encode(None, each) for each in (part, whole)]
 
     def check(data: bytes) -> None:
-        payment = types.decode(stored[0]._replace(value=data))
-        again = types.decode(types.encode(None, payment))
+        payment = types._decode(stored[0]._replace(value=data))
+        again = types._decode(types._encode(None, payment))
         expect(repr(again) == repr(payment), "an event comes back")
 
     return Target(f"events-{codec}", check, (UndecodableEvent,), lambda: [e.value for e in stored])
@@ -65,13 +65,13 @@ def _union_target() -> Target:
     types.add(_Plan, "planned")
     last = _Plan(frozenset([1, "a"]), {7: timedelta(-1, 2, 3)}, [1])
     stored = [
-        types.encode(None, it)
+        types._encode(None, it)
         for it in (last, _Plan(frozenset(), {UUID(int=1): timedelta()}, last))
     ]
 
     def check(data: bytes) -> None:
-        plan = types.decode(stored[0]._replace(value=data))
-        expect(types.decode(types.encode(None, plan)) == plan, "an event comes back")
+        plan = types._decode(stored[0]._replace(value=data))
+        expect(types._decode(types._encode(None, plan)) == plan, "an event comes back")
 
     return Target("events-unions", check, (UndecodableEvent,), lambda: [e.value for e in stored])
 

@@ -545,7 +545,7 @@ def test_a_full_disk_does_not_change_an_empty_segment_that_was_to_be_replaced() 
         assert {**before, **files_of(disk)}[FIRST.split("/")[1]] == before[FIRST.split("/")[1]]
         disk.capacity_bytes = None
         assert log.append(b"y") == 0
-        assert [info.key_id for info in log.source.segments()] == [second.active]
+        assert [info.key_id for info in log._source.segments()] == [second.active]
         log.close()
         log = opened_with(disk, second)
         assert [record.value for record in log.read()] == [b"y"]
@@ -577,9 +577,9 @@ def test_without_an_active_key_the_next_append_begins_a_plain_segment() -> None:
     log.close()
     for number in range(2):
         log = opened_with(disk, NONE_ACTIVE)
-        assert len(log.source.segments()) == 1 + bool(number)
+        assert len(log._source.segments()) == 1 + bool(number)
         log.append(b"in clear" * 10)
-        assert [info.key_id for info in log.source.segments()] == ["old", ""]
+        assert [info.key_id for info in log._source.segments()] == ["old", ""]
         log.close()
     stored = b"".join(files_of(disk).values())
     assert (b"hidden" in stored, stored.count(b"in clear" * 10)) == (False, 2)
@@ -595,7 +595,7 @@ def test_without_an_active_key_the_next_append_begins_a_plain_segment() -> None:
     log.close()
     log = opened_with(disk, OLD)
     log.append(b"again")
-    assert [info.key_id for info in log.source.segments()] == ["old", "", "old"]
+    assert [info.key_id for info in log._source.segments()] == ["old", "", "old"]
     log.close()
 
 
@@ -604,7 +604,7 @@ def test_without_an_active_key_an_empty_encrypted_segment_is_replaced_by_a_plain
     opened_with(disk, OLD).close()
     log = opened_with(disk, NONE_ACTIVE)
     log.append(b"in clear")
-    assert [info.key_id for info in log.source.segments()] == [""]
+    assert [info.key_id for info in log._source.segments()] == [""]
     log.close()
     log = opened_with(disk, None)
     assert [record.value for record in log.read()] == [b"in clear"]

@@ -159,7 +159,7 @@ def test_a_follower_equals_its_writer_after_random_operations(
         elif action == "compact":
             assert log.housekeep().errors == ()
         elif action == "roll":
-            log.source.roll()
+            log._source.roll()
             log.flush()
         elif action in ("reopen", "kill"):
             if action == "reopen":
@@ -402,7 +402,7 @@ def test_an_obsolete_compacted_file_is_ignored() -> None:
     [(name, content)] = late
     replaced = compacted_range_of(name)
     assert replaced is not None
-    begins = [info.base_offset for info in log.source.segments() if info.first_index > replaced[1]]
+    begins = [info.base_offset for info in log._source.segments() if info.first_index > replaced[1]]
     log.delete_before(begins[0])
     disk.open(f"{DIRECTORY}/{name}", create=True).write_at(0, [content])
     follower = follower_of(disk)
@@ -457,7 +457,7 @@ def test_a_new_follower_begins_at_a_start_offset_within_a_segment() -> None:
     disk = SimDisk(Random(1))
     log = opened(disk)
     fill(log, 40)
-    bases = [info.base_offset for info in log.source.segments()]
+    bases = [info.base_offset for info in log._source.segments()]
     log.delete_before(bases[2] + 1)
     assert follower_of(disk).start_offset == bases[2] + 1
 

@@ -221,7 +221,7 @@ async def test_a_relay_continues_with_tables_that_were_created_again(shop, monke
         await shop.until_empty()
         with shop.engine.begin() as connection:
             connection.execute(sql.text("DELETE FROM sqlite_sequence"))
-            connection.execute(shop.outbox.identity.delete())
+            connection.execute(shop.outbox._identity.delete())
         shop.add(b"2")
         await shop.relay().drain()
     assert await shop.values() == [b"1", b"2"]

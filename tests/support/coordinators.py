@@ -118,7 +118,7 @@ def on_nodes(size: int, settings: Any = SETTINGS) -> Callable[[Test], Callable[[
 async def queue_length(client: Any, lock: str) -> int:
     """The number of leases that hold or wait for a lock of the client."""
     table = client.table(LOCKS_TABLE)
-    reading = table.port.read_lock(pb.ReadLockRequest(lock=lock))
+    reading = table._port.read_lock(pb.ReadLockRequest(lock=lock))
     if isinstance(client, _Awaiting):
         reading = asyncio.to_thread(client._background.run, reading)
     response = await reading
@@ -135,7 +135,7 @@ async def until_queued(client: Any, lock: str, count: int) -> None:
 async def dead_holder(table: Any, ttl_s: float, lock: str = "") -> int:
     """Create a lease that no client renews."""
     grant = pb.Grant(ttl_ms=int(ttl_s * 1000), lock=lock)
-    return (await table.port.write(pb.Command(grant=grant))).lease
+    return (await table._port.write(pb.Command(grant=grant))).lease
 
 
 class _Awaiting:

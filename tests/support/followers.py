@@ -38,7 +38,7 @@ class Follower:
         self.protocol, self.node = protocol, node
         self.offsets, self.end = [], None
         self._token = token
-        self._topic = {"topic": TOPIC, "topic_id": node.broker.metadata.topic_id(TOPIC)}
+        self._topic = {"topic": TOPIC, "topic_id": node._broker.metadata.topic_id(TOPIC)}
         self._consume = pb.ConsumeRequest(**self._topic, start={"offset": 0}, follow=True)
         self.task = asyncio.create_task(self._run())
 

@@ -24,7 +24,7 @@ def of_span(number):
 
 def append(client, topic, *records):
     """Append one batch without tracing."""
-    transaction = client.table("own").transaction().untraced()
+    transaction = client.table("own").transaction()._untraced()
     for record in records:
         transaction.append(topic, record.value, headers=record.headers)
     transaction.commit()

@@ -101,7 +101,7 @@ async def write_packed_ids(directory):
             assert await producer.send("out", 0, name.encode()) == Code.NONE
             assert await producer.end(commits=True) == Code.NONE
             producers[name] = [producer.id, producer.epoch]
-        state = node.broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
+        state = node._broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
         await until(lambda: len(list(rows_of(state, IDLE + "sink"))) == len(PACKED_IDS))
         with patch.multiple(limits, PACK_AFTER_MS=0, PACK_ABOVE_BYTES=0):
             await Producer(kafka, 2, "other").init()

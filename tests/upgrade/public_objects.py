@@ -36,11 +36,8 @@ _ALSO_RETURNED = {
     "quorumlog.client.permissions": ("Permissions", "SyncPermissions"),  # up to release 0.3
 }
 """No annotation leads to these classes while a program runs."""
-_INTERNAL_RESULTS = re.compile(
-    r"\.(confirm|take_batch|ready_batch|drafter|commits|source|require_keyed|open_chunks)$"
-    r"|(ConsumedBatch.batch|Job.settle_soon|EventTypes.encode|Projection.tables)$"
-)
-"""These members look public and keep working, but what they return is not public."""
+_INTERNAL_RESULTS = re.compile(r"(ConsumedBatch.batch|Projection.tables)$")
+"""These members look public, but what they return is not."""
 
 
 def _module(name: str) -> ModuleType | None:
@@ -86,8 +83,7 @@ def public_objects() -> dict[str, Any]:
 
 def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-    hidden = getattr(kind, "_former_names", ())
-    for each in sorted({*dir(kind), *hidden, *(field.name for field in fields)}):
+    for each in sorted({*dir(kind), *(field.name for field in fields)}):
         is_builtin = any(each in dir(base) for base in kind.__mro__ if _is_foreign(base))
         if not each.startswith("_") and not is_builtin:
             yield f"{name}.{each}", getattr(kind, each, None)

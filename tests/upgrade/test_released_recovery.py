@@ -98,7 +98,7 @@ async def test_packed_ids_keep_their_producers_and_outcomes(data, monkeypatch):
     config = NodeConfig(data_dir=data / "packed", **addresses)
     async with Node(config) as node, AsyncClient(node.address) as client:
         await Producer(kafka, 2, "other").init()  # waits for the table
-        state = node.broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
+        state = node._broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
         assert list(rows_of(state, PACKED))
         assert not list(rows_of(state, IDLE + "sink"))
         for name in PACKED_IDS:

@@ -33,7 +33,7 @@ async def test_a_frozen_consumer_gets_each_record_once(tmp_path, commit, monkeyp
 
     closers = {}
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
-        memory = node.broker.response_memory
+        memory = node._broker.response_memory
         await client.create_topic("t")
         await send(client, "t", [b"first"])
         monkeypatch.setattr(GrpcCaller, "closer", closer)

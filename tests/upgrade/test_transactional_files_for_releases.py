@@ -43,12 +43,12 @@ async def write(directory):
     async with node_in(directory) as node, quorumlog.AsyncClient(node.address) as client:
         await client.create_topic("t")
         await client.fetch("t", 0)
-        writer = Writer(node.broker, 1)
+        writer = Writer(node._broker, 1)
         for outcome, value in ((Outcome.ABORT, b"hidden"), (Outcome.COMMIT, b"shown")):
             await writer.send(value)
             await writer.end(outcome)
         await writer.send(b"hidden")
-        return directory / "groups" / str(node.broker.metadata.partition("t", 0).group)
+        return directory / "groups" / str(node._broker.metadata.partition("t", 0).group)
 
 
 def test_earlier_releases_show_no_record_and_damage_nothing(tmp_path):

@@ -28,7 +28,7 @@ async def test_consumers_and_queues_get_only_committed_records(monkeypatch):
     async with asyncio.timeout(120), MemoryNode() as node, AsyncClient(node.address) as client:
         await client.create_topic("t")
         await client.fetch("t", 0)
-        writer = Writer(node._node.broker, 1)
+        writer = Writer(node._node._broker, 1)
         for outcome in (Outcome.ABORT, Outcome.COMMIT, Outcome.ABORT):
             # An aborted batch alone fills a fetch of a queue.
             await writer.send(b"x" * 200_000 if outcome is Outcome.ABORT else b"x")

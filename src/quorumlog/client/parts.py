@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime.affinity import check_running
 from quorumlog._base.runtime.tasks import Tasks
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.metrics import Recorder
@@ -65,11 +64,8 @@ class _Part(cached_property[T]):
         return vars(instance).setdefault(self.func.__name__, self.func(instance))
 
 
-class ClientParts(KeepsFormerNames, QuotaClient):
+class ClientParts(QuotaClient):
     """What the calls, producers, consumers and event stores of one ``AsyncClient`` share."""
-
-    # An earlier release had these members without an underscore. The old names keep working.
-    _former_names = ("fetch_calls", "keyed_calls", "reader_services", "feeds")
 
     def __init__(
         self,

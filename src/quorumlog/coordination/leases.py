@@ -19,7 +19,6 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog._base.runtime import callables
 from quorumlog._base.runtime.logger import get_logger
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import (
     Closed,
@@ -45,7 +44,7 @@ _GRANT_ATTEMPTS: Final = 3
 _CALLBACK: Final = "the callback of on_loss"
 
 
-class AsyncLease(KeepsFormerNames):
+class AsyncLease:
     """A lease that is renewed in the background until it is revoked or lost.
 
     ``async with`` revokes it at the end of the block. If it was lost in the block, that raises
@@ -56,8 +55,6 @@ class AsyncLease(KeepsFormerNames):
         lost: is set when no renewal was confirmed for three quarters of the time to live, or the
             lease is known to have ended. A lost lease is not renewed again.
     """
-
-    _former_names = ("ENDED", "abandon", "cancels_on_loss", "port")
 
     _ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
     """The error that reports the loss."""

@@ -7,7 +7,6 @@ from typing import Generic
 
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
@@ -22,14 +21,12 @@ from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 
 
-class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
+class AsyncTable(AsyncLocks, Generic[V]):
     """Keys with values. Each change has a revision, which is greater than all before it.
 
     Reads are linearizable. The object belongs to the table that it has used first: if that is
     deleted, its calls raise ``UnknownTopic`` or ``TopicRecreated``.
     """
-
-    _former_names = ("port", "values")
 
     def __init__(self, port: TablePort, codec: Codec[V] | None) -> None:
         """Use ``client.table``."""

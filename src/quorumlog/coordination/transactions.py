@@ -14,7 +14,6 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.scalars import as_bytes
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
@@ -52,10 +51,8 @@ class AnyTable(Protocol[W]):
     def _values(self) -> Values[W]: ...
 
 
-class TransactionBuilder(KeepsFormerNames, Generic[V]):
+class TransactionBuilder(Generic[V]):
     """Collects conditions and writes. The methods return the transaction, for chaining."""
-
-    _former_names = ("untraced",)
 
     def __init__(self, port: TablePort, values: Values[V], fencing_token: int | None) -> None:
         self._port = port

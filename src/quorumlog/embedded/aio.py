@@ -44,7 +44,6 @@ from quorumlog._base.runtime.system import PathArgument, ThreadExecutor, absolut
 from quorumlog._base.runtime.tasks import shielded, start_task
 from quorumlog._base.runtime.threads import to_thread
 from quorumlog._base.scalars import argument, time_in_ms
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts
@@ -124,7 +123,7 @@ class _Append:
     """Gets ``state`` when the append has succeeded."""
 
 
-class AsyncLog(KeepsFormerNames, Generic[V]):
+class AsyncLog(Generic[V]):
     """A log in this process, for the tasks of one event loop. ``quorumlog.open_async`` returns it.
     No method blocks the event loop on the disk.
 
@@ -138,12 +137,10 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     ``close`` works in any other.
     """
 
-    _former_names = ("open_reader",)
-
     def __init__(
         self,
         log: EmbeddedLog,
-        workers: Executors,  # the name of the argument is released
+        executors: Executors,
         max_waiting_bytes: int,
         threads: Iterable[ThreadExecutor] = (),
         *,
@@ -155,7 +152,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._affinity.check_loop(self._loop)
         self._log = log
         self._coder = coder
-        self._executors = workers
+        self._executors = executors
         self._threads = threads
         self._waiting_bytes = ByteSemaphore(max_waiting_bytes)
         self._turn = asyncio.Lock()

@@ -20,7 +20,6 @@ from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog._base.runtime.system import PathArgument
 from quorumlog._base.scalars import argument, as_bytes, time_in_ms, whole
 from quorumlog._base.signal_handlers import close_safely
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.embedded.background import (
     Cleaning,
     MaintenanceThread,
@@ -82,7 +81,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class EmbeddedLog(KeepsFormerNames, Generic[V]):
+class EmbeddedLog(Generic[V]):
     """A log in this process, for any number of threads. ``quorumlog.open`` returns it. All methods
     block.
 
@@ -99,19 +98,6 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
 
     A signal handler may call ``close``. Other calls from a handler can deadlock.
     """
-
-    _former_names = (
-        "open_reader",
-        "drafter",
-        "commits",
-        "source",
-        "check_open",
-        "require_keyed",
-        "open_chunks",
-        "offset_of_start",
-        "has_key_index",
-        "on_fenced",
-    )
 
     def __init__(
         self,

@@ -15,7 +15,6 @@ from quorumlog._base.read_back import Misfit, cause_of, check_read_back, unequal
 from quorumlog._base.runtime import callables
 from quorumlog._base.scalars import builtin
 from quorumlog._base.signal_handlers import reraise_interruption
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,
@@ -105,7 +104,7 @@ class _EventType:
         return [tag for template in self.tags for tag in template.tags_of(data, self.name)]
 
 
-class EventTypes(KeepsFormerNames):
+class EventTypes:
     """The classes of the events of a store, by the names of their types. Pass it as ``types`` to
     ``client.event_store`` or ``open_event_store`` to append and read instances of your classes.
 
@@ -131,8 +130,6 @@ class EventTypes(KeepsFormerNames):
     Raises:
         CodecUnavailable: there is no codec of this name.
     """
-
-    _former_names = ("encode", "decode", "names_of", "decoder")
 
     def __init__(
         self, *, codec: str = "json", codecs: Mapping[str, Codec[Any]] | None = None

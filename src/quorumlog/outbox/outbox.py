@@ -23,7 +23,6 @@ import msgpack
 from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms, known_ms
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
@@ -72,7 +71,7 @@ class FailedRow(NamedTuple):
     is_refused: bool
 
 
-class Outbox(KeepsFormerNames):
+class Outbox:
     """The SQL tables ``name`` and ``<name>_identity``.
 
     The argument ``database`` of the methods is a ``Session`` or a ``Connection`` of SQLAlchemy, or
@@ -82,8 +81,6 @@ class Outbox(KeepsFormerNames):
         metadata: gets both tables, so that SQLAlchemy or Alembic creates them. Without it, use
             :meth:`create_tables`, or the Django app ``quorumlog.django``.
     """
-
-    _former_names = ("identity",)  # the name that `_identity` had in an earlier release
 
     def __init__(
         self,

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention
@@ -53,7 +52,7 @@ means."""
 
 
 @dataclass(frozen=True, slots=True)
-class TopicConfig(KeepsFormerNames):
+class TopicConfig:
     """The settings of a topic, such as its retention. Pass it as ``config`` to
     ``client.create_topic`` or ``client.alter_topic``. It applies to each of its partitions.
 
@@ -93,8 +92,6 @@ class TopicConfig(KeepsFormerNames):
             ``UnreviewedLoss``. A recovery that may lose records turns it on. To turn it off, pass
             ``{"loss_guard": False}``: a whole ``TopicConfig`` leaves it on.
     """
-
-    _former_names = ("changed_by", "of_new_topic")
 
     fsync: str = "always"
     retention_ms: int = UNSET

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog._base.scalars import convert_fields
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
@@ -19,11 +18,9 @@ _MIB = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicatedConfig(KeepsFormerNames):
+class ReplicatedConfig:
     """The settings of a replicated state machine, for ``Replicated(config=...)``. Use the same on
     all nodes of a group."""
-
-    _former_names = ("log", "replication")
 
     election_timeout_s: float = 0.3
     """A follower starts an election after one to two times this without a leader. A lower value

@@ -111,7 +111,7 @@ async def test_a_node_does_not_remember_the_padding_of_a_token(tmp_path):
     async with MemoryNode(**token_settings(tmp_path)) as node, AsyncClient(node.address) as first:
         token = await turn_on(first)
         await call(node.address, ADMIN + "ListTopics", b"", bearer(" " * 4000 + token))
-        assert max(map(len, node._node.gate.permits)) < 100
+        assert max(map(len, node._node._gate.permits)) < 100
 
 
 async def test_a_large_request_does_not_hide_itself_from_the_audit_log(tmp_path):
@@ -187,7 +187,7 @@ async def test_an_open_call_is_never_decided_with_the_token_of_another_call(tmp_
         stream = channel.unary_stream(method)(request.SerializeToString(), metadata=bearer(token))
         await stream.read()
         CALL_DETAILS.set(SimpleNamespace(method=method, invocation_metadata=bearer("qlt_other")))
-        node._node.gate._decide_again()
+        node._node._gate._decide_again()
         await client.producer("orders").send(b"second")
         while b"second" not in await stream.read():
             pass

@@ -53,7 +53,7 @@ async def started(stack, directory, *settings):
         nodes.append(await stack.enter_async_context(node))
     for node in nodes:
         await node.wait_ready(30)
-        await until(lambda node=node: len(node.broker.metadata.nodes()) == len(nodes))
+        await until(lambda node=node: len(node._broker.metadata.nodes()) == len(nodes))
     return nodes
 
 
@@ -74,12 +74,12 @@ async def test_a_withdrawal_under_load_holds_on_all_nodes_when_it_returns(tmp_pa
         servers = [node.address for node in nodes]
         async with AsyncClient(*servers) as first:
             secret = await turn_on(first)
-        await until(lambda: all(node.gate.is_on for node in nodes))
+        await until(lambda: all(node._gate.is_on for node in nodes))
         operator = await stack.enter_async_context(AsyncClient(*servers, token=secret))
         await operator.create_topic("orders", partitions=3)
         shop = await token_for(operator, "shop", ("write", "topic:orders"))
         billing = await token_for(operator, "billing", ("read", "topic:orders"))
-        await until(lambda: all(len(node.broker.metadata.policy.tokens) == 3 for node in nodes))
+        await until(lambda: all(len(node._broker.metadata.policy.tokens) == 3 for node in nodes))
         for node in nodes:
             await append_at(node, shop)
         acknowledged, received = [], []
@@ -123,8 +123,8 @@ async def test_a_restarted_node_serves_no_client_until_it_knows_the_rules(tmp_pa
             with pytest.raises(Unavailable):
                 await append_at(alone, token)
         with pytest.raises(Unavailable):
-            alone.gate.check(Credentials(), "read", "topic:orders", "GET /")
-        await until(lambda: alone.gate.is_on)
+            alone._gate.check(Credentials(), "read", "topic:orders", "GET /")
+        await until(lambda: alone._gate.is_on)
         async with AsyncClient(alone.address, token=secret) as operator:
             assert not (await operator.cluster_status()).has_majority
         async with AsyncClient(alone.address) as anonymous:
@@ -167,7 +167,7 @@ async def test_the_token_of_the_nodes_follows_their_gossip_keys(tmp_path):
     old, new, path = os.urandom(32), os.urandom(32), tmp_path / "gossip-keys.json"
     write_gossip_keys(path, old)
     async with MemoryNode(**token_settings(tmp_path)) as node:
-        tokens = node._node.gate.node_tokens
+        tokens = node._node._gate.node_tokens
         for keys in ((old,), (old, new), (new, old), (new,)):
             write_gossip_keys(path, *keys)
             node._node._gossip._keys.refresh()
@@ -242,7 +242,7 @@ async def test_with_tokens_a_client_needs_tls_but_no_certificate(tmp_path, monke
         async with AsyncClient(node.address, tls=tls) as first:
             assert all(each.unauthenticated for each in (await first.cluster_status()).nodes)
             secret = await turn_on(first)
-        await until(lambda: other.gate.is_on)
+        await until(lambda: other._gate.is_on)
         client = await stack.enter_async_context(AsyncClient(node.address, tls=tls, token=secret))
         status = await client.cluster_status()
         assert status.permissions
@@ -268,7 +268,7 @@ async def test_only_a_node_can_call_on_behalf_of_another_caller(tmp_path):
                 return (await client.whoami()).principal
 
         callers = Credentials(), Credentials(secret), Credentials(subject="CN=ops")
-        found = [await principal(node._node.connector_for(each)) for each in callers]
+        found = [await principal(node._node._connector_for(each)) for each in callers]
         assert found == ["anonymous", "ops", "ops"]
         for claimed in (Credentials(subject="CN=ops"), Credentials(is_node=True)):
             forged = NodeTokens().on_behalf_of(claimed)
@@ -285,13 +285,13 @@ async def test_parts_outlive_the_permission_of_their_writer_and_each_node_guards
         nodes = await started(stack, tmp_path, *[token_settings(tmp_path)] * 3)
         async with AsyncClient(nodes[0].address) as first:
             secret = await turn_on(first)
-        await until(lambda: all(node.gate.is_on for node in nodes))
+        await until(lambda: all(node._gate.is_on for node in nodes))
         operator = await stack.enter_async_context(AsyncClient(nodes[0].address, token=secret))
         await operator.create_topic("orders")
         await operator.table("t").put("k", b"")
         shop = await token_for(operator, "shop", ("write", "topic:orders"), ("write", "table:t"))
         for node in nodes:
-            node.broker.tables.deliver = refuse
+            node._broker.tables.deliver = refuse
         async with AsyncClient(nodes[0].address, token=shop, request_timeout_s=3) as client:
             committed = await client.table("t").transaction().append("orders", b"1").commit()
         assert not committed.is_delivered
@@ -301,6 +301,6 @@ async def test_parts_outlive_the_permission_of_their_writer_and_each_node_guards
                 with pytest.raises(UnsafeChange, match="orders/0"):
                     await client.delete_topic("t")
         for node in nodes:
-            del node.broker.tables.deliver
+            del node._broker.tables.deliver
         await until(lambda: operator.fetch("orders", 0, 0))
         await operator.delete_topic("t")

@@ -60,7 +60,7 @@ async def open_waiting_calls(node, operator, channel, token):
     await operator.table("X").put("key", b"value")
     lease = await operator.table("quorumlog-queue.G").lease(60)
     fields = {"follow": True, "max_wait_ms": 30_000, "wait_ms": 30_000, "lock": "free"}
-    tasks, observers = [], node._node.gate._observers
+    tasks, observers = [], node._node._gate._observers
     before = len(observers)
     for method, _, descriptor, request, _ in examples():
         if RULES[method].waits:
@@ -103,7 +103,7 @@ async def test_every_waiting_call_ends(node, operator, channel, how, monkeypatch
         case "enable":
             await operator.permissions.enable()
         case _:
-            gate = node._node.gate
+            gate = node._node._gate
             later_ms = gate.clock.wall_ms() + 1_000_000
             monkeypatch.setattr(gate.clock, "wall_ms", lambda: later_ms)
     text = {"revoke": "was revoked", "expire": "token app of app has expired"}.get(how)
@@ -144,7 +144,7 @@ async def test_an_idle_stream_of_writes_ends_without_denying_its_earlier_request
     token = await token_for(operator, "app", ("write", "topic:T"))
     method = "/quorumlog.v1.Log/ProduceStream"
     ended = asyncio.create_task(end_of(channel, method, pb.ProduceRequest(topic="T"), token))
-    await until(lambda: node._node.gate._observers)
+    await until(lambda: node._node._gate._observers)
     await operator.permissions.revoke_token("app")
     error = await ended
     assert (type(error), "was revoked" in str(error)) == (Unavailable, True)
@@ -194,7 +194,7 @@ async def test_streams_of_keyed_calls_are_checked_for_each_request(node, operato
         def calls():
             return store.load("a"), *(store.append(it, NewEvent(0, "noted")) for it in "abc")
 
-        streams = node._node.gate._observers
+        streams = node._node._gate._observers
         before = len(streams)
         for _ in range(2):
             await asyncio.gather(*calls())
@@ -212,7 +212,7 @@ async def test_a_read_that_waits_for_its_topic_does_not_get_a_table(node, operat
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("quorumlog.api.records_service._NEW_TOPIC_S", 30.0)
         ended = asyncio.create_task(end_of(channel, "/quorumlog.v1.Records/Read", request, token))
-        await until(lambda: node._node.gate._observers)
+        await until(lambda: node._node._gate._observers)
     await operator.table("later").put("key", b"value")
     assert "app may not read table:later" in str(await ended)
 
@@ -225,14 +225,14 @@ async def test_what_a_node_remembers_of_its_callers_is_limited(node, operator, m
     async with AsyncClient(node.address, token=token) as client:
         for number in range(20):
             assert await client.table(f"table-{number}").get("key") is None
-            permits = node._node.gate.permits
+            permits = node._node._gate.permits
             assert all(len(permits) + len(each.allowed) <= 7 for each in permits.values())
 
 
 async def test_an_idle_subscription_to_a_stream_ends(node, operator):
     await turn_on(operator)
     await operator.event_store("S").append("other", NewEvent(0, "noted"))
-    machines = node._node.broker._controller.partitions
+    machines = node._node._broker._controller.partitions
     rule = Rule("app", "read", "topic:S")
     await operator.permissions.add(rule, Rule("app", "describe", "topic:S"))
     async with AsyncClient(

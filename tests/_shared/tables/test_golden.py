@@ -66,7 +66,7 @@ async def write(directory):
         await table.put("expired", b"", ttl_s=0.1)
         await table.put("expiring", b"", ttl_s=100)
         for command in (*(grant("s", 10**6, max_holders=2, value=v) for v in "abc"), once()):
-            await table.port.write(command)
+            await table._port.write(command)
         await table.transaction().put_in(other, "a", b"delivered").commit()
         await asyncio.sleep(1)
         tables._store.deliver = refuse
@@ -93,7 +93,7 @@ async def test_the_tables_of_release_0_2_can_be_used(tmp_path, monkeypatch):
         assert [each.revision for each in changes[:4]] == [1, 1, 3, 4]
         with pytest.raises(StaleFencingToken):
             await table.put("deleted", b"", fencing_token=7)
-        assert (await table.port.write(once())).revision == 13
+        assert (await table._port.write(once())).revision == 13
         await table.revoke(TOKENS + 10)
         assert await table.lock("s").holders() == [(TOKENS + 11, "b"), (TOKENS + 12, "c")]
         await asyncio.sleep(1)

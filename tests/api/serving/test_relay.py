@@ -189,7 +189,7 @@ async def test_an_older_node_gets_no_relayed_call(site, monkeypatch):
 async def test_a_response_beyond_the_budget_ends_its_call_with_an_open_outcome(site, monkeypatch):
     monkeypatch.setattr("quorumlog.server.broker.response_memory.UNCOUNTED_BYTES", 40_000)
     monkeypatch.setattr(grpc_relay, "STALL_S", 0.01)
-    memory = site.entry.broker.response_memory
+    memory = site.entry._broker.response_memory
     async with through(site, await site.login("large")) as connection:
         with Hold(memory) as others:
             others.keep(memory.limit_bytes)

@@ -318,7 +318,7 @@ async def test_wrong_requests_and_arguments_are_refused(cluster, client):
         for call in (job.release(-1), job.release("1"), job.reject(None), queue.get(-1)):
             with pytest.raises(InvalidArgument):
                 await call
-        port = client.table(TABLE).port
+        port = client.table(TABLE)._port
         own = {"topic": "in", "lease": await dead_holder(client.table(TABLE), 60)}
         for error, method, fields in (
             (InvalidArgument, "Receive", {"sequence": 0}),

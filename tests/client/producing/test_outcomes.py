@@ -193,7 +193,7 @@ async def test_a_busy_lock_is_not_taken_by_a_late_attempt(cluster, client):
     await lead(cluster, client, "locks", first)
     await held.release()
     await calls.deliver()
-    assert not (await table.port.read_lock(pb.ReadLockRequest(lock="l"))).holders
+    assert not (await table._port.read_lock(pb.ReadLockRequest(lock="l"))).holders
 
 
 @on_nodes(1)

@@ -663,7 +663,7 @@ async def test_buffer_space_of_a_cancelled_call_goes_to_the_next() -> None:
         await producer.submit(bytes(900))
         first, second = (asyncio.ensure_future(producer.submit(bytes(900))) for _ in range(2))
         await asyncio.sleep(0.1)
-        producer.released(len(encode_fields(bytes(900), None, None)))
+        producer._engine.buffer.release(len(encode_fields(bytes(900), None, None)))
         first.cancel()
         await asyncio.wait([second], timeout=1.0)
         assert first.cancelled()

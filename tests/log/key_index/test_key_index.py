@@ -369,7 +369,7 @@ def test_a_read_by_key_reports_a_damaged_record(tmp_path: Path) -> None:
         log.append_keyed([(b"b", b"x")])
         assert versions(log, b"a") == [0]
     with quorumlog.open(tmp_path, key_index=True) as log:
-        (segment,) = (Path(each.path) for each in log.source._layout.segments)
+        (segment,) = (Path(each.path) for each in log._source._layout.segments)
         segment.write_bytes(segment.read_bytes().replace(b"intact", b"broken"))
         with pytest.raises(Corrupt, match=segment.name):
             versions(log, b"a")
@@ -424,13 +424,13 @@ def test_a_read_by_key_skips_records_that_are_deleted_meanwhile(
     log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
     for _ in range(40):
         log.append_keyed([(b"a", b"x" * 500)])
-    read = log.source.batches_at
+    read = log._source.batches_at
 
     def delete_and_read(*arguments: list[int]) -> object:
         log.delete_before(30)
         return read(*arguments)
 
-    monkeypatch.setattr(log.source, "batches_at", delete_and_read)
+    monkeypatch.setattr(log._source, "batches_at", delete_and_read)
     assert versions(log, b"a") == list(range(30, 40))
     log.close()
 
@@ -479,14 +479,14 @@ def test_a_read_by_key_returns_no_record_before_a_read_by_offset(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
-    advance_commit_floor = log.source.advance_commit_floor
+    advance_commit_floor = log._source.advance_commit_floor
     seen = []
 
     def advance_and_read(index: int) -> None:
         advance_commit_floor(index)
         seen.append((len(versions(log, b"a")), len(list(log.read()))))
 
-    monkeypatch.setattr(log.source, "advance_commit_floor", advance_and_read)
+    monkeypatch.setattr(log._source, "advance_commit_floor", advance_and_read)
     log.append_keyed([(b"a", b"x")])
     assert seen == [(0, 0)]
     assert versions(log, b"a") == [0]
@@ -498,9 +498,9 @@ def test_a_truncation_in_the_place_of_a_refused_append_uses_no_version() -> None
     log = keyed_log(disk, MemoryKeyStore())
     log.append_keyed([(b"a", b"x")] * 2)
     for _ in range(2):
-        ticket = log.commits.submit(log.drafter.of_values([(b"b", bytes(100_000))]))
+        ticket = log._commits.submit(log._drafter.of_values([(b"b", bytes(100_000))]))
     with pytest.raises(DiskFull):
-        log.commits.commit(ticket)
+        log._commits.commit(ticket)
     disk.capacity_bytes = 1_000_000
     log.truncate_key(b"a", 1)
     assert log.append_keyed([(b"b", b"x")], expected={b"b": ABSENT}).versions == (0,)
@@ -513,7 +513,7 @@ def test_appends_advance_an_index_whose_thread_is_behind(monkeypatch: pytest.Mon
     held = []
     for number in range(50):
         assert log.append_keyed([(b"a", b"x")]).versions == (number,)
-        held.append(log.commits.keyed.recent.held_records)
+        held.append(log._commits.keyed.recent.held_records)
     assert max(held) == 11
     log.close()
 
@@ -570,7 +570,7 @@ def test_a_batch_of_a_keyed_log_is_compressed_at_the_level_of_the_log() -> None:
         with log:
             assert log.append_keyed(records).versions == (0,) * 5000
             log.append(b"x" * 1000)
-            batches = list(log.source.batches(1))
+            batches = list(log._source.batches(1))
             sizes.append(len(batches[0].body))
             assert len(batches[1].body) < 100
             assert [(record.key, record.value) for record in log.read(end=5000)] == records
@@ -595,10 +595,10 @@ def test_a_truncated_key_keeps_its_newest_record_and_its_versions(tmp_path: Path
         log.truncate_key(b"a", 4)
         log.truncate_key(b"a", 2)
         assert versions(log, b"a") == [4, 5]
-        end = log.source.last_index
+        end = log._source.last_index
         for key, before_version in ((b"a", 4), (b"b", 7)):
             log.truncate_key(key, before_version)
-        assert log.source.last_index == end, "a command that changes nothing is not written"
+        assert log._source.last_index == end, "a command that changes nothing is not written"
         log.truncate_key(b"a", 99)
         assert versions(log, b"a") == [5]
         assert len(list(log.read())) == 6
@@ -753,9 +753,9 @@ def test_versions_of_a_client_are_refused_and_ignored_if_they_do_not_fit(tmp_pat
     at_once = Compaction(min_dirty_ratio=0, max_lag_s=0)
     with quorumlog.open(tmp_path, key_index=True, compaction=at_once) as log:
         # As release 0.1 stored it.
-        log.commits.keyed, keyed = None, log.commits.keyed
-        log.commits.commit(log.commits.submit(Draft.of(body, 2)))
-        log.commits.keyed = keyed
+        log._commits.keyed, keyed = None, log._commits.keyed
+        log._commits.commit(log._commits.submit(Draft.of(body, 2)))
+        log._commits.keyed = keyed
         assert not log.housekeep().errors
         assert [(record.version, record.value) for record in log.read_key(b"a")] == [(1, b"2")]
 
@@ -783,7 +783,7 @@ def test_a_conflict_names_a_wrong_end_together_with_the_keys() -> None:
 def test_the_released_open_reader_takes_a_key() -> None:
     with quorumlog.open(None, key_index=True) as log:
         log.append_keyed([(b"%d" % (number % 50), b"") for number in range(100)])
-        reader = log.open_reader(0, b"1")
+        reader = log._open_reader(0, b"1")
         log.append_keyed([(b"2", b""), (b"1", b"")])
         offsets = []
         while records := reader.read(wait=False):

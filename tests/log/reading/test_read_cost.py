@@ -57,7 +57,7 @@ def test_reading_one_record_reads_little_more_than_its_batch(filled: tuple[SimDi
         lambda: next(log.read(reverse=True)),
         lambda: next(log.read(reverse=True, end=middle)),
         lambda: list(log.read(middle, end=middle + 1, reverse=True)),
-        lambda: log.offset_for_time(log.source.last_timestamp_ms // 2),
+        lambda: log.offset_for_time(log._source.last_timestamp_ms // 2),
     ]
     for number, read in enumerate(reads):
         # A batch is read once for its size, and once whole.

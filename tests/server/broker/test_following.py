@@ -49,7 +49,7 @@ class Scene:
 
     async def create(self):
         await self.operator.create_topic(TOPIC, replicas=1)
-        await until(lambda: all(each.broker.metadata.has_topic(TOPIC) for each in self.nodes))
+        await until(lambda: all(each._broker.metadata.has_topic(TOPIC) for each in self.nodes))
         await until(lambda: any(map(self.leads, self.nodes)))
         self.other, _, self.leader = sorted(self.nodes, key=self.leads)
         await self.append()
@@ -57,14 +57,14 @@ class Scene:
     async def delete(self):
         with suppress(NotFound):
             await self.operator.delete_topic(TOPIC, force=True)
-        await until(lambda: not any(each.broker.metadata.has_topic(TOPIC) for each in self.nodes))
+        await until(lambda: not any(each._broker.metadata.has_topic(TOPIC) for each in self.nodes))
 
     def leads(self, node):
-        return node.broker.partition_status(node.broker.metadata.partition(TOPIC, 0).group).exact
+        return node._broker.partition_status(node._broker.metadata.partition(TOPIC, 0).group).exact
 
     async def append(self, value=b"v"):
         body = encode_body([RecordData(value, key=KEY)])
-        await self.leader.broker.produce(TOPIC, 0, Draft.of(body, 1))
+        await self.leader._broker.produce(TOPIC, 0, Draft.of(body, 1))
 
     async def follow(self, at_leader=PROTOCOLS, at_other=AT_ANY_NODE):
         """Return when all have the record 0."""
@@ -89,7 +89,7 @@ class Scene:
     @contextmanager
     def without_memory(self):
         """Yields a function for the number of reads that wait for it."""
-        accounts = [node.broker.response_memory for node in self.nodes]
+        accounts = [node._broker.response_memory for node in self.nodes]
         with ExitStack() as stack:
             for memory in accounts:
                 stack.enter_context(Hold(memory, purpose="nested")).keep(
@@ -118,7 +118,7 @@ async def scene(cluster):
     async with Scene(*cluster) as opened:
         yield opened
     await opened.delete()
-    await until(lambda: not any(node.broker.response_memory.used_bytes for node in opened.nodes))
+    await until(lambda: not any(node._broker.response_memory.used_bytes for node in opened.nodes))
 
 
 async def test_each_commit_arrives_once_whatever_its_size(scene):
@@ -133,7 +133,7 @@ async def test_each_commit_arrives_once_whatever_its_size(scene):
 
 async def test_a_transaction_holds_back_later_records_and_an_abort_skips_its_offsets(scene):
     await scene.follow()
-    aborted, committed = (Writer(scene.leader.broker, id, TOPIC) for id in (7001, 7002))
+    aborted, committed = (Writer(scene.leader._broker, id, TOPIC) for id in (7001, 7002))
     await committed.send(KEY)
     await aborted.send(KEY, KEY)
     await scene.append()
@@ -177,9 +177,11 @@ async def test_http_asks_the_cluster_if_the_metadata_of_its_node_is_behind(scene
 async def test_a_new_leader_is_found_by_the_node_or_left_to_the_client(scene):
     await scene.follow()
     former, scene.leader = scene.leader, scene.other
-    group = former.broker.metadata.partition(TOPIC, 0).group
+    group = former._broker.metadata.partition(TOPIC, 0).group
     await scene.operator.assign_replicas(TOPIC, 0, [scene.leader.node_id])
-    await until(lambda: scene.leads(scene.leader) and group not in former.broker._host.replicas, 60)
+    await until(
+        lambda: scene.leads(scene.leader) and group not in former._broker._host.replicas, 60
+    )
     await scene.append()
     ends = {each: {"NOT_LEADER"} for each in AT_LEADER} | {"Tail": {ENDED}}
     await scene.expect([0, 1], **ends)
@@ -207,7 +209,7 @@ async def test_a_large_batch_waits_for_memory_and_retention_may_pass_it(scene, p
         with scene.without_memory() as waiting:
             await scene.append(LARGE)
             await until(waiting)
-            await scene.leader.broker.delete_before(TOPIC, 0, passed_to)
+            await scene.leader._broker.delete_before(TOPIC, 0, passed_to)
             assert follower.offsets == before
         if not passed_to:
             await scene.expect([0, 1])
@@ -224,7 +226,7 @@ async def test_a_small_commit_in_a_shared_tail_needs_no_memory(scene):
 
 async def test_the_traffic_counts_each_reader_once(scene):
     await scene.follow([*PROTOCOLS, *SHARING], [])
-    traffic = scene.leader.broker.led(TOPIC, 0).machine.traffic
+    traffic = scene.leader._broker.led(TOPIC, 0).machine.traffic
     for count, value in enumerate([b"a", LARGE], 2):
         before = traffic.fetched_records
         await scene.append(value)
@@ -245,7 +247,7 @@ async def test_a_quota_that_is_set_during_the_wait_charges_each_reader(
     booked, real_book = [], TokenBucket.book
     monkeypatch.setattr(TokenBucket, "book", book)
     await scene.operator.set_quota(subject, read_bytes_s=1 << 30)
-    await until(lambda: all(subject in it.broker.metadata.quotas.by_subject for it in scene.nodes))
+    await until(lambda: all(subject in it._broker.metadata.quotas.by_subject for it in scene.nodes))
     await scene.append()  # a unary call is charged by the quotas at its beginning
     await scene.expect([0, 1])
     await scene.append(b"x" * 20_000)

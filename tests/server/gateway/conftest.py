@@ -30,8 +30,8 @@ async def topic(client):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def node(nodes, topic):
-    await until(lambda: all(each.broker.metadata.has_topic(topic) for each in nodes))
-    replicas = nodes[0].broker.metadata.partition(topic, 0).replicas
+    await until(lambda: all(each._broker.metadata.has_topic(topic) for each in nodes))
+    replicas = nodes[0]._broker.metadata.partition(topic, 0).replicas
     return next(each for each in nodes if each.node_id not in replicas)
 
 
@@ -39,4 +39,4 @@ async def node(nodes, topic):
 async def calls(node):
     async with open_channel(node.address) as channel:
         yield PlainCalls(channel)
-    await until(lambda: node.broker.response_memory.used_bytes == 0)
+    await until(lambda: node._broker.response_memory.used_bytes == 0)

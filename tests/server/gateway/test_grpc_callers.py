@@ -41,7 +41,7 @@ async def secured(tmp_path_factory):
         async with AsyncClient(nodes[0].address) as first:
             await first.create_topic("t", replicas=1, config={"key_index": True})
             token = await turn_on(first)
-        replicas = nodes[0].broker.metadata.partition("t", 0).replicas
+        replicas = nodes[0]._broker.metadata.partition("t", 0).replicas
         node = next(each for each in nodes if each.node_id not in replicas)
         async with (
             AsyncClient(node.address, token=token) as operator,
@@ -94,7 +94,7 @@ async def test_a_store_is_created_in_the_name_of_the_caller(secured):
 async def test_the_quota_of_the_caller_counts_each_event_once(secured, monkeypatch):
     calls = await secured.calls_of("app", ("all", "topic:t*"), ("all", "group:*"))
     await secured.operator.set_quota("principal:app", read_bytes_s=1 << 30, write_bytes_s=1 << 30)
-    await until(lambda: all(each.broker.metadata.quotas.by_subject for each in secured.nodes))
+    await until(lambda: all(each._broker.metadata.quotas.by_subject for each in secured.nodes))
     await append(calls)  # a client sends its first append twice, to learn the leader's epoch
     booked, book = Counter(), TokenBucket.book
 

@@ -144,7 +144,7 @@ async def test_a_subscription_with_much_to_read_waits_for_memory(topic, node, ca
             pass
         return [each.position for each in events]
 
-    memory = node.broker.response_memory
+    memory = node._broker.response_memory
     call = calls("ReadEvents", topic=topic, follow=True)
     await call.read()
     with Hold(memory) as others:

@@ -83,7 +83,7 @@ async def test_a_caller_that_neither_reads_nor_writes_loses_its_partition(
     async with client.consumer(topic, group=topic, auto_commit_s=5) as consumer:
         assert (await anext(consumer)).offset == 0
     stalled.call.cancel()
-    await until(lambda: node.broker.response_memory.used_bytes == 0)
+    await until(lambda: node._broker.response_memory.used_bytes == 0)
     assert "ExecuteBatchError" not in caplog.text
 
 
@@ -150,7 +150,7 @@ async def test_the_jobs_that_a_node_reads_ahead_are_counted_and_limited(
     await send(client, topic, [bytes(500_000)] * 20)
     member = await calls.join(topic, topic, queue={})
     await member.take(1)
-    await until(lambda: node.broker.response_memory.used_bytes > 1024 * 1024)
+    await until(lambda: node._broker.response_memory.used_bytes > 1024 * 1024)
     async with client.queue(topic, topic) as queue:
         assert len(await take(queue, 8)) == 8  # the node has left them
     await member.leave()

@@ -101,7 +101,7 @@ async def test_a_stuck_partition_keeps_only_its_own_window_and_no_memory(client,
     for offset in range(5):
         assert places(await member.take(1)) == [(1, offset)]
         await member.send(ack_ids=[3 + offset])
-    await until(lambda: node.broker.response_memory.used_bytes == 0)
+    await until(lambda: node._broker.response_memory.used_bytes == 0)
     for id in (1, 2):
         await member.send(ack_ids=[id])
         assert places(await member.take(1)) == [(0, 1 + id)]

@@ -58,7 +58,7 @@ async def add_events(calls, topic, count=COUNT, data=VALUE):
 
 
 async def test_a_slow_member_keeps_few_records_and_gets_each_once(topic, node, calls):
-    memory = node.broker.response_memory
+    memory = node._broker.response_memory
     await add_events(calls, topic)
     member = await calls.join(topic, topic, window=7)
     records = await member.take(7)
@@ -83,7 +83,7 @@ async def test_a_slow_member_keeps_few_records_and_gets_each_once(topic, node, c
     ],
 )
 async def test_a_paused_stub_keeps_one_response_and_its_call(topic, node, calls, method, fields):
-    memory = node.broker.response_memory
+    memory = node._broker.response_memory
     async with stub_of(node) as stub:
         if "follow" in fields:
             call = stub(method, topic=topic, **fields)
@@ -116,7 +116,7 @@ async def test_stalled_stubs_lose_their_connections_and_can_resume(topic, node, 
                 call = stub("ReadEvents", topic=topic, position=len(positions))
         return positions
 
-    memory, codes = node.broker.response_memory, Counter()
+    memory, codes = node._broker.response_memory, Counter()
     await add_events(calls, topic, 3, bytes(1_000_000))
     async with AsyncExitStack() as stack:
         stubs = [await stack.enter_async_context(stub_of(node)) for _ in range(32)]
@@ -133,7 +133,7 @@ async def test_stalled_stubs_lose_their_connections_and_can_resume(topic, node, 
 async def test_a_job_without_memory_waits_in_its_queue_and_loses_no_attempt(
     client, topic, node, calls
 ):
-    memory = node.broker.response_memory
+    memory = node._broker.response_memory
     member = await calls.join(topic, topic, queue={})
     async with shortage(memory) as used_bytes:
         await send(client, topic, [bytes(500_000)])
@@ -148,7 +148,7 @@ async def test_a_watch_without_memory_misses_no_change(client, nodes, topic):
     await table.put("first", b"")
     watch = table.watch()
     await watch.poll()
-    accounts = [each.broker.response_memory for each in nodes]
+    accounts = [each._broker.response_memory for each in nodes]
     async with AsyncExitStack() as stack:
         for memory in accounts:
             await stack.enter_async_context(shortage(memory))

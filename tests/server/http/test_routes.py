@@ -244,8 +244,8 @@ async def test_a_partial_append_has_an_unknown_outcome(api, node, client, name, 
             raise InvalidArgument("refused")
         return produce(topic, partition, *arguments)
 
-    produce = node.broker.produce
-    monkeypatch.setattr(node.broker, "produce", refuse)
+    produce = node._broker.produce
+    monkeypatch.setattr(node._broker, "produce", refuse)
     await client.create_topic(name, 2)
     line, records = f"POST /topics/{name}/batches", [{"key": k, "value": ""} for k in "abcdefgh"]
     assert (await api.error(f"{line}?partition=1", records))[0] == 400
@@ -379,8 +379,8 @@ async def test_a_wait_is_not_held_again_after_a_leader_change(api, node, topic, 
                 raise NotLeader("the leader has changed")
         return await fetch(name, partition, offset, max_bytes, wait_s, *rest, **named)
 
-    waits, fetch = [], node.broker.fetch
-    monkeypatch.setattr(node.broker, "fetch", deposed)
+    waits, fetch = [], node._broker.fetch
+    monkeypatch.setattr(node._broker, "fetch", deposed)
     async with api.open(f"GET /topics/{topic}/follow?key=a"):  # a filter has no shared tail
         await until(lambda: len(waits) >= 2)
     assert waits[1] == 0

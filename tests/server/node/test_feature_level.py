@@ -75,7 +75,7 @@ async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that
         status = await client.cluster_status()
         assert (status.feature_level, status.available_feature_level) == ("0.6", "0.6")
         async with node_in(tmp_path / "b", join=(first.gossip_address,)) as second:
-            await until(lambda: second.broker.known_metadata.nodes())
+            await until(lambda: second._broker.known_metadata.nodes())
             assert (format_of(first), format_of(second)) == (2, 2)
             assert (mark_of(first), mark_of(second)) == (LEVEL_0_6, LEVEL_0_6)
 
@@ -89,7 +89,7 @@ async def test_a_cluster_keeps_its_level_until_it_is_raised(tmp_path, next_level
         assert [await client.raise_feature_level() for _ in range(2)] == ["0.7", "0.7"]
         assert mark_of(node) == NEXT
     async with node_in(tmp_path) as node:
-        assert node.broker.metadata.level == NEXT
+        assert node._broker.metadata.level == NEXT
 
 
 async def test_a_raise_needs_the_release_on_every_node(tmp_path, next_level, monkeypatch):
@@ -110,7 +110,7 @@ async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_pa
         with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.7, but c does not"):
             await client.raise_feature_level()
         assert [mark_of(node) for node in (a, b, c)] == [LEVEL_0_6] * 3
-        assert a.broker.metadata.level == LEVEL_0_6
+        assert a._broker.metadata.level == LEVEL_0_6
         again = replace(c.config, listen=c.address, gossip=c.gossip_address)
         c = await stack.enter_async_context(quorumlog.Node(again))
         await c.wait_ready(60)

@@ -76,7 +76,7 @@ async def test_readiness_ends_with_the_majority_and_liveness_does_not(
         async with quorumlog.AsyncClient(again.address) as client:
             status = await client.cluster_status()
             assert (status.has_majority, status.topics, status.partitions) == (False, 1, 4)
-            assert len(again.host.replicas) == 5
+            assert len(again._host.replicas) == 5
     finally:
         await again.close()
 
@@ -104,7 +104,7 @@ async def test_a_partition_that_cannot_be_opened_does_not_affect_others(
         quorumlog.AsyncClient(node.address) as client,
     ):
         await until(lambda: has_closed(client, 1))
-        assert sorted(node.host.replicas) == [0, 1, 3]
+        assert sorted(node._host.replicas) == [0, 1, 3]
         (closed,) = (await client.cluster_status()).closed
         assert (closed.node, closed.topic, closed.partition) == (node.node_id, "t", 1)
 
@@ -119,7 +119,7 @@ async def test_a_partition_that_cannot_be_opened_does_not_affect_others(
         directory.unlink()
         (tmp_path / "elsewhere").rename(directory)
         await until(lambda: has_closed(client, 0))
-        assert sorted(node.host.replicas) == [0, 1, 2, 3]
+        assert sorted(node._host.replicas) == [0, 1, 2, 3]
 
 
 async def has_closed(client: quorumlog.AsyncClient, count: int) -> bool:

@@ -238,8 +238,8 @@ async def test_a_node_that_expects_1_joins_the_cluster_of_its_seeds(tmp_path: Pa
         joins = (own, first.gossip_address)
         config = config_in(tmp_path / "late", gossip=own, join=joins, bootstrap_expect=1)
         async with Node(config) as late:
-            assert late.broker.cluster_status().cluster_id == (
-                first.broker.cluster_status().cluster_id
+            assert late._broker.cluster_status().cluster_id == (
+                first._broker.cluster_status().cluster_id
             )
 
 
@@ -247,7 +247,7 @@ async def test_a_node_that_expects_1_joins_the_cluster_of_its_seeds(tmp_path: Pa
 async def test_a_node_that_expects_1_and_is_its_only_seed_forms_a_cluster(tmp_path: Path) -> None:
     own = free_address()
     async with Node(config_in(tmp_path, gossip=own, join=(own,), bootstrap_expect=1)) as node:
-        assert node.broker.cluster_status().cluster_id
+        assert node._broker.cluster_status().cluster_id
 
 
 @pytest.mark.parametrize("gossip_advertise", ["", "127.0.0.2:0"])
@@ -259,7 +259,7 @@ async def test_a_node_that_listens_on_all_interfaces_uses_its_advertised_address
         host, _, port = node.address.rpartition(":")
         assert host == "127.0.0.1"
         assert port != "0"
-        [member] = node.broker.cluster_status().members
+        [member] = node._broker.cluster_status().members
         assert member.address == (gossip_advertise or node.address).rpartition(":")[0]
         assert member.port == int(node.gossip_address.rpartition(":")[2])
 
@@ -286,7 +286,7 @@ async def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
             await again.wait_ready(20)
 
             async def known() -> bool:
-                node = nodes[0].broker.metadata.node(again.node_id)
+                node = nodes[0]._broker.metadata.node(again.node_id)
                 return node is not None and node.address == again.address
 
             await until(known)
@@ -301,7 +301,7 @@ async def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
 @pytest.mark.long
 async def test_a_restarted_node_is_ready_if_the_metadata_has_not_changed(tmp_path: Path) -> None:
     async with cluster_of(3, tmp_path) as nodes:
-        follower = next(node for node in nodes if not node.host.replicas[METADATA_GROUP].serving)
+        follower = next(node for node in nodes if not node._host.replicas[METADATA_GROUP].serving)
         number = nodes.index(follower)
         await follower.close()
         again = Node(

@@ -123,7 +123,7 @@ async def test_an_only_replica_with_foreign_records_is_served_after_confirmation
     with capture_logs() as logs:
         async with Node(config_in(stopped)) as node:
             await until(lambda: [line for line in logs if line["event"] == "partition_damaged"], 10)
-            assert RaftGroupId(1) not in node.host.replicas
+            assert RaftGroupId(1) not in node._host.replicas
     assert f"delete {replica}/lock" in str(logs)
     (replica / "lock").unlink()
     async with Node(config_in(stopped)) as node:

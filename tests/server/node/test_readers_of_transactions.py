@@ -34,7 +34,7 @@ async def client(node):
 @pytest_asyncio.fixture(loop_scope="module")
 async def writer(node, client, request):
     """Offset 1 is committed, 0 and 2 are aborted, and 3 is open. The topic is ``writer.topic``."""
-    writer = Writer(node.broker, 1, request.node.name[:40])
+    writer = Writer(node._broker, 1, request.node.name[:40])
     await client.create_topic(writer.topic)
     await client.fetch(writer.topic, 0)
     for outcome, value in ((ABORT, b"v-aborted"), (COMMIT, b"v-committed"), (ABORT, b"v-aborted")):

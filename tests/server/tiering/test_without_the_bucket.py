@@ -35,7 +35,7 @@ async def upload(node, client):
     """Return when the first half of each partition of ``orders`` is only in the bucket."""
     topic = await client.alter_topic("orders", config=LOCAL)
     partitions = range(len(topic.partitions))
-    await until(lambda: all(node.broker.local_start("orders", at) > 20 for at in partitions))
+    await until(lambda: all(node._broker.local_start("orders", at) > 20 for at in partitions))
 
 
 @pytest.mark.long

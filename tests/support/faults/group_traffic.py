@@ -257,7 +257,7 @@ async def wait_until_delivered(client: AsyncClient, group: str) -> None:
     async with asyncio.timeout(_SETTLE_S):
         while (
             await table.list(keys.DEAD)
-            or (await table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))).has_pending_parts
+            or (await table._port.write(pb.Command(await_parts=ALL_TRANSACTIONS))).has_pending_parts
         ):
             await asyncio.sleep(0.1)
 

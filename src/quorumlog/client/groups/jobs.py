@@ -12,7 +12,6 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
 from quorumlog._base.runtime import checks
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.defaults import DEFAULT_RETRY_DELAY_S
 from quorumlog._shared.handlers.failures import Rejection
 from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
@@ -69,10 +68,8 @@ def _version_of(job: pb.Job) -> int:
     return job.version if job.HasField("version") else -1
 
 
-class Delivery(KeepsFormerNames, Generic[V]):
+class Delivery(Generic[V]):
     """The fields of a job, for asyncio and for threads."""
-
-    _former_names = ("settle_soon",)
 
     __slots__ = (
         "_call",

@@ -18,7 +18,6 @@ from quorumlog._base.runtime import callables, checks
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.runtime.tasks import Tasks, after_failure
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.activity import WatchedExecutors
 from quorumlog._shared.handlers.coroutines import awaiting
 from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
@@ -72,7 +71,7 @@ class QueueOptions(Generic[V]):
     codec: Codec[V] | None
 
 
-class AsyncQueue(KeepsFormerNames, Generic[V]):
+class AsyncQueue(Generic[V]):
     """A queue consumer for asyncio, which gets records of a topic that no other consumer of its
     group has. ``AsyncClient.queue`` returns it.
 
@@ -84,8 +83,6 @@ class AsyncQueue(KeepsFormerNames, Generic[V]):
     While the cluster cannot be reached, the queue tries to join the group again. A read raises
     ``Unavailable`` after each 120 s of that, and ``work`` keeps waiting.
     """
-
-    _former_names = ("job_durations", "rng")
 
     def __init__(
         self, services: GroupServices, topic: str, group: str, options: QueueOptions[V]

@@ -20,7 +20,6 @@ import asyncio
 import itertools
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -32,7 +31,6 @@ from quorumlog._base.runtime.affinity import forks
 from quorumlog._base.runtime.checks import many_records, time_limit
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.runtime.program_end import is_failure
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.handlers.outputs import current_outputs
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.output_barrier import DeliveryFuture, as_delivery
@@ -50,7 +48,6 @@ from quorumlog.client.producing.options import ProducerOptions
 from quorumlog.client.producing.partition_sender import SenderServices
 from quorumlog.codec import encoded
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
-from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordLike, V
 
@@ -75,7 +72,7 @@ class AsyncSubmittedRun:
     acknowledged: "asyncio.Future[RunMetadata]"
 
 
-class AsyncProducer(KeepsFormerNames, Generic[V]):
+class AsyncProducer(Generic[V]):
     """A producer for one topic, for asyncio. ``AsyncClient.producer`` returns it. Use it in one
     event loop.
 
@@ -103,18 +100,6 @@ class AsyncProducer(KeepsFormerNames, Generic[V]):
     says how many were not delivered. With asyncio, close the producer or its client before the
     event loop ends.
     """
-
-    _former_names = (
-        "submit_runs",
-        "bound_to",
-        "update_layout",
-        "acknowledged",
-        "released",
-        "sealed",
-        "failed",
-        "waiting",
-        "unacknowledged_records",
-    )
 
     def __init__(
         self,
@@ -410,37 +395,6 @@ class AsyncProducer(KeepsFormerNames, Generic[V]):
 
     def _end_turn(self) -> None:
         self._turn_thread = 0
-
-    # ---------------------------------------------------------------- only for `_former_names`
-
-    @property
-    def _bound_to(self) -> TopicId:
-        return self._engine.placement.bound_to
-
-    @_bound_to.setter
-    def _bound_to(self, topic_id: TopicId) -> None:
-        self._engine.placement.bind_to(topic_id)
-
-    def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
-        self._engine.placement.note_layout(topic_id, partitions)
-
-    def _acknowledged(self, topic_id: TopicId) -> None:
-        self._engine.placement.note_accepted(topic_id)
-
-    def _sealed(self, partition: int) -> None:
-        self._engine.placement.note_sealed(partition)
-
-    def _released(self, size_bytes: int) -> None:
-        self._engine.buffer.release(size_bytes)
-
-    def _failed(self, error: QuorumlogError) -> None:
-        self._engine.outcomes.note_error(error)
-
-    def _waiting(self) -> AbstractContextManager[None]:
-        return self._engine.outcomes.waiting()
-
-    def _unacknowledged_records(self) -> int:
-        return self._engine.unacknowledged_records()
 
 
 class BulkSend(Generic[V]):

@@ -13,7 +13,6 @@ from typing import Any, Generic, Self, TypeVar
 from quorumlog._base.runtime import callables
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog._base.runtime.complete_reads import complete_read
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
 from quorumlog.coordination.leases import AsyncLease
@@ -26,10 +25,8 @@ T = TypeVar("T")
 A = TypeVar("A", bound=AsyncLease)
 
 
-class _Kept(KeepsFormerNames, Generic[A]):
+class _Kept(Generic[A]):
     """A lease for threads: the base of leases, held locks and leaderships, around the async one."""
-
-    _former_names = ("port",)
 
     def __init__(self, lease: A, background: BackgroundLoop) -> None:
         """Called in the background thread."""

@@ -10,7 +10,6 @@ from types import EllipsisType
 from typing import Generic, Self
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog.coordination.arguments import HasId
 from quorumlog.coordination.blocking.locking import Locks
 from quorumlog.coordination.blocking.locks import Lease, kept
@@ -93,10 +92,8 @@ class Watch(Generic[V]):
             self._undecodable = error
 
 
-class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
+class Table(Locks, Handle, Generic[V]):
     """As :class:`AsyncTable`, for programs without asyncio. Several threads can share it."""
-
-    _former_names = ("port", "values")
 
     def __init__(self, table: AsyncTable[V], background: BackgroundLoop) -> None:
         """Use ``client.table``."""

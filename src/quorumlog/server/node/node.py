@@ -54,7 +54,6 @@ from quorumlog._base.runtime.system import (
 )
 from quorumlog._base.runtime.tasks import as_future, gather, start_task
 from quorumlog._base.scalars import argument
-from quorumlog._released.former_names import KeepsFormerNames
 from quorumlog._shared.net.addresses import parse_address
 from quorumlog._shared.net.http_server.messages import HttpLimits
 from quorumlog._shared.net.tcp_streams.listener import StreamListener
@@ -180,7 +179,7 @@ class _Sockets(NamedTuple):
     kafka: socket.socket | None
 
 
-class Node(KeepsFormerNames):
+class Node:
     """A node of a cluster that runs in this process and event loop.
 
     Choose it to run ``quorumlog serve`` inside your program. If no other machine has to connect,
@@ -200,7 +199,6 @@ class Node(KeepsFormerNames):
     _has_own_process = False
 
     # The private members with these names also work without their underscore.
-    _former_names = ("connector_for", "host", "broker", "gate")
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config

@@ -43,7 +43,7 @@ async def nodes(tmp_path_factory):
 
         await until(has_all_dead_letters)
         await client.set_quota("prefix:a.", read_bytes_s=1 << 30)
-        await until(lambda: all(each.broker.metadata.quotas.by_subject for each in started))
+        await until(lambda: all(each._broker.metadata.quotas.by_subject for each in started))
         yield started
 
 
@@ -129,7 +129,7 @@ async def test_a_read_that_a_node_forwards_costs_its_response_once(nodes, booked
 async def test_a_reader_over_http_that_is_far_ahead_of_its_rate_is_refused(nodes):
     async with AsyncClient(nodes[0].address) as client:
         await client.set_quota("prefix:a.t", read_bytes_s=1024)
-        await until(lambda: "prefix:a.t" in nodes[0].broker.metadata.quotas.by_subject)
+        await until(lambda: "prefix:a.t" in nodes[0]._broker.metadata.quotas.by_subject)
         api = Api(nodes[0].http_address)
         await api("GET /topics/a.t/records")
         _, message = await api.error("GET /topics/a.t/records")

@@ -233,11 +233,11 @@ async def test_tables_leases_and_locks(node, client):
         assert found("table_memory_bytes", table="settings") > 0
     await waiting
     # A lease that no client renews.
-    granted = await table.port.write(table_pb2.Command(grant=table_pb2.Grant(ttl_ms=100)))
+    granted = await table._port.write(table_pb2.Command(grant=table_pb2.Grant(ttl_ms=100)))
     found = await scrape_until(lambda found: found("table_expired_leases_total"), node)
     assert found.by("table", "table_expired_leases_total") == {"settings": 1, "quorumlog-locks": 0}
     with pytest.raises(LeaseEnded):
-        await table.port.write(table_pb2.Command(renew=granted.lease))
+        await table._port.write(table_pb2.Command(renew=granted.lease))
     found = await scrape(node)
     assert found("request_errors_total", method=TABLES + "Write", reason="LEASE_ENDED") == 1
     assert found("request_duration_seconds_count", method=TABLES + "WriteStream") >= 4
@@ -260,7 +260,7 @@ async def test_retention_compaction_and_corruption(node, client):
     found = await scrape_until(lambda found: all(map(found, counters)), node)
     assert found("retention_freed_bytes_total") >= 40_000 <= found("topic_size_bytes", topic="kept")
     assert (found("cleaning_failures_total"), found("corruptions_total")) == (0, 0)
-    node.host.report_damage(1, Corrupt("file", 0, "a", "b"))
+    node._host.report_damage(1, Corrupt("file", 0, "a", "b"))
     assert (await scrape(node))("corruptions_total") == 1
 
 
@@ -274,7 +274,7 @@ async def test_sizes_and_ages_of_segments_that_are_only_on_disk(tmp_path):
     async with node_in(tmp_path) as node:
         found = await scrape_until(lambda found: found("topic_records"), node)
         assert 160_000 < size_bytes <= found("topic_size_bytes") < size_bytes + 1000
-        log = node.host.replicas[1].log
+        log = node._host.replicas[1].log
         assert [log.timestamp_of(each.offset) for each in sent] == [
             each.timestamp_ms for each in sent
         ]
@@ -312,7 +312,7 @@ async def test_a_cluster_reports_each_group_once_and_the_loss_of_a_node(tmp_path
         three_nodes(tmp_path) as nodes,
         AsyncClient(*(node.address for node in nodes)) as client,
     ):
-        await until(lambda: all(len(node.broker.alive_nodes()) == 3 for node in nodes))
+        await until(lambda: all(len(node._broker.alive_nodes()) == 3 for node in nodes))
         # The leader of the group has a replica of only one of these partitions.
         await fill(client, "spread", 1, 1, 1, replicas=1)
         await fill(client, "t", 1, replicas=3)

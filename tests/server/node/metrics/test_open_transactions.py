@@ -292,7 +292,7 @@ async def test_a_late_purge_names_the_node_for_which_it_waits(tmp_path, monkeypa
             for node in nodes[:2]:
                 with suppress(QuorumlogError):
                     for _ in range(4):
-                        writer = Writer(node.broker, next(producer_ids))
+                        writer = Writer(node._broker, next(producer_ids))
                         await writer.send(b"aborted")
                         await writer.end(Outcome.ABORT)
                     return True
@@ -313,7 +313,7 @@ async def test_lags_and_the_last_records_leave_aborted_ones_out(tmp_path):
     async with node_in(tmp_path / "data") as node, AsyncClient(node.address) as client:
         await client.create_topic("t")
         await client.fetch("t", 0)
-        writer = Writer(node.broker, 1)
+        writer = Writer(node._broker, 1)
         for outcome in (Outcome.ABORT, Outcome.COMMIT, Outcome.ABORT):
             await writer.send(*[outcome.name.encode()] * (3 if outcome is Outcome.COMMIT else 20))
             await writer.end(outcome)

@@ -146,7 +146,7 @@ async def test_the_full_real_disk_of_another_node(tmp_path):
             three_nodes(tmp_path, disk_reserve_bytes=MIB) as nodes,
             AsyncClient(nodes[0].address) as client,
         ):
-            await until(lambda: len(nodes[0].broker.alive_nodes()) == 3)
+            await until(lambda: len(nodes[0]._broker.alive_nodes()) == 3)
             await client.create_topic("t", segment_bytes=MIB)
             await client.transfer_leadership("t", 0, nodes[0].node_id)
             await expect(client)
@@ -474,7 +474,7 @@ async def test_a_disk_that_cannot_remove_files_and_then_cannot_write(tmp_path, m
 async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
     async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
         await expect(client)
-        own = nodes[0].host.clock._own_wall_ms.__self__
+        own = nodes[0]._host.clock._own_wall_ms.__self__
         own.ahead_s = HOUR_S
         (problem,) = await expect(client, "ClocksDisagree")
         assert problem.message.startswith("the clock of a differs from most nodes' clocks")
@@ -483,9 +483,9 @@ async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
 
         def has_elected_often():
             for node, successor in zip(nodes, [*nodes[1:], nodes[0]], strict=True):
-                replica = node.host.replicas[METADATA_GROUP]
+                replica = node._host.replicas[METADATA_GROUP]
                 if replica.serving and not replica.transferring:
-                    if min(each.host.counts.metadata_leaders for each in nodes) > 5:
+                    if min(each._host.counts.metadata_leaders for each in nodes) > 5:
                         return True
                     replica.transfer_leadership(successor.node_id)
 
@@ -504,7 +504,7 @@ async def test_a_new_topic_is_not_judged_by_an_older_survey(client, monkeypatch)
 
 async def test_a_damaged_only_copy(node, client):
     await send(client)
-    node.host.report_damage(1, Corrupt("file", 0, "a", "b"))
+    node._host.report_damage(1, Corrupt("file", 0, "a", "b"))
     also = ["ReplicasClosed", "PartitionsWithoutLeader", "UnderReplicated"]
     await expect(client, "Corruption", among=also)
 
@@ -514,25 +514,25 @@ async def test_damage_in_an_only_copy_is_a_problem_until_it_is_deleted(tmp_path,
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         await client.create_topic("t", segment_bytes=1 << 16)
         await send(client, 4, 40_000)
-        path, at = f"{node.host.path_of(1)}/{segment_name(1)}", DATA_START + 20_000
+        path, at = f"{node._host.path_of(1)}/{segment_name(1)}", DATA_START + 20_000
     overwrite(Path(path), at, b"damage")
     async with node_in(tmp_path, name="a") as node, AsyncClient(node.address) as client:
-        await until(lambda: 1 in node.host.replicas)
-        node.host.report_damage(1, Corrupt(path, at, "a", "b"))
+        await until(lambda: 1 in node._host.replicas)
+        node._host.report_damage(1, Corrupt(path, at, "a", "b"))
         lost, problem = await expect(client, "BatchesDamaged", "Corruption")
         assert lost.message.startswith("t/0 has no intact copy of the record")
         assert problem.message == "a has found damaged records in t/0"
         assert (await scrape(node))("damaged_only_copies") == 1
         await client.delete_before("t", 0, 4)
-        await until(lambda: not node.host.repairs.damage(), 60)
+        await until(lambda: not node._host.repairs.damage(), 60)
         await expect(client, among=["Corruption"])
         assert (await scrape(node))("damaged_only_copies") == 0
 
 
 async def test_a_replica_that_cannot_be_read_for_another_reason(node, client):
     await send(client)
-    error = KeyMissing(f"{node.host.path_of(1)}/{segment_name(1)} needs the key 7")
-    node.host.replicas[1].reads.report(error)
+    error = KeyMissing(f"{node._host.path_of(1)}/{segment_name(1)} needs the key 7")
+    node._host.replicas[1].reads.report(error)
     (problem,) = await expect(client, "ReplicasUnreadable")
     assert problem.message.startswith("a could not read its replica of t/0 in the last 10 minutes")
     assert problem.message.endswith("needs the key 7")
@@ -567,7 +567,7 @@ async def test_a_disk_that_hangs(tmp_path, monkeypatch):
 async def test_nodes_that_stop_until_there_is_no_majority(tmp_path, monkeypatch):
     monkeypatch.setattr(node_module, "_LEADERLESS_S", 2.0)
     async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
-        await until(lambda: len(nodes[0].broker.alive_nodes()) == 3)
+        await until(lambda: len(nodes[0]._broker.alive_nodes()) == 3)
         await client.create_topic("t")
         await expect(client)
         await nodes[2].close()

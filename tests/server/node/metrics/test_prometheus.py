@@ -83,7 +83,7 @@ async def leave_transaction_open(client, nodes):
     await client.create_topic("transactional", replicas=1)
     await client.fetch("transactional", 0)
     [partition] = (await client.describe_topic("transactional")).partitions
-    [leader] = [node.broker for node in nodes if node.broker.node_id == partition.replicas[0]]
+    [leader] = [node._broker for node in nodes if node._broker.node_id == partition.replicas[0]]
     await Writer(leader, 1, "transactional").send(b"open")
 
 
