@@ -2,11 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from quorumlog._base import lazy
 from quorumlog._base.scalars import convert_fields
 from quorumlog.errors import ConfigError
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 FSYNC_ALWAYS: Final = "always"
 FSYNC_INTERVAL: Final = "interval"
@@ -57,7 +59,7 @@ class LogConfig:
     fsync: str = FSYNC_ALWAYS
     fsync_interval_s: float = 0.1
     max_open_segments: int = 1024
-    keys: "(lazy.KeyRing) | None" = None
+    keys: "KeyRing | None" = None
     is_segment_full: Callable[[int, int], bool] | None = None
 
     def __post_init__(self) -> None:

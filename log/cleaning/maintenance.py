@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime.backoff import Backoff
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
@@ -18,7 +17,7 @@ from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.cleaning.compaction import Compactor
+    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
     from quorumlog.log.cleaning.counting import BlockCache
 
 _FIRST_PAUSE_S: Final = 60.0
@@ -46,7 +45,7 @@ class MaintenanceReport:
     start_offset: Offset
     segments_removed: int
     is_rolled: bool
-    compaction: "(lazy.CompactionReport) | None"
+    compaction: "CompactionReport | None"
     errors: tuple[QuorumlogError, ...]
 
 
@@ -169,7 +168,7 @@ class MaintenanceTask:
 
     def _compact(
         self, compactor: "Compactor"
-    ) -> tuple["lazy.CompactionReport | None", QuorumlogError | None]:
+    ) -> tuple["CompactionReport | None", QuorumlogError | None]:
         """The report of the pass, if there was one, and the error of this pass or of the last
         one."""
         if self._pass_error is not None and self._clock.monotonic_s() < self._retry_at_s:

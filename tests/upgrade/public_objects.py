@@ -102,7 +102,7 @@ def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
         annotation = getattr(owner, "__annotations__", {}).get(path.rpartition(".")[2], "")
     for name in re.findall(r"[\w.]+", str(annotation)):
         module, _, last = name.rpartition(".")
-        if module == "lazy":
+        if module == "lazy":  # in release 0.8
             module = importlib.import_module("quorumlog._base.lazy").__name__
         found = getattr(sys.modules.get(module or getattr(owner, "__module__", "")), last, None)
         if found is None and inspect.isfunction(function):
@@ -113,7 +113,7 @@ def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
 
 @functools.cache
 def _imported_later(module: str) -> dict[str, Any]:
-    """The names that a module of the client imports only for type checkers, up to release 0.6."""
+    """The names that a module of the client imports only for type checkers."""
     return {
         alias.name: getattr(importlib.import_module(each.module), alias.name)
         for block in ast.parse(inspect.getsource(sys.modules[module])).body

@@ -22,10 +22,9 @@ copy has to be contained in a new one, unless its partition was deleted or has l
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import quorumlog
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.quoting import command_line
 from quorumlog._base.runtime.logger import get_logger
@@ -62,6 +61,9 @@ from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.server.node.storage import has_used_bucket
 from quorumlog.server.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _MAX_NAMED: Final = 10
 _MAX_ATTEMPTS: Final = 20
@@ -108,7 +110,7 @@ def back_up_node(
     data_dir: PathArgument,
     target: PathArgument,
     *,
-    keys: "lazy.KeyRing | PathArgument | None" = None,
+    keys: "KeyRing | PathArgument | None" = None,
     allow_missing: bool = False,
 ) -> NodeBackup:
     """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
@@ -146,7 +148,7 @@ def copy_node(
     source: str,
     target: str,
     clock: Clock,
-    keys: "lazy.KeyRing | None" = None,
+    keys: "KeyRing | None" = None,
     sleep: Callable[[float], None] = time.sleep,
     *,
     allow_missing: bool = True,
@@ -324,7 +326,7 @@ def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
 
 
 def _names_in(
-    disk: Disk, backup: str, clock: Clock, keys: "lazy.KeyRing | None" = None
+    disk: Disk, backup: str, clock: Clock, keys: "KeyRing | None" = None
 ) -> dict[str, int]:
     """Return the Raft group of each partition in the backup, by name. The result is empty if the
     metadata is encrypted, and ``keys`` lacks its key.
@@ -377,7 +379,7 @@ class _Copies:
         target: str,
         previous: str,
         clock: Clock,
-        keys: "lazy.KeyRing | None",
+        keys: "KeyRing | None",
     ) -> None:
         """Copy from the worker's directory ``source`` to ``target``. ``previous`` may have an
         earlier backup, whose unchanged segments are then used again.

@@ -19,9 +19,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from os import PathLike
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog._shared.tables.commands import TOKENS_PER_TABLE
@@ -56,6 +55,9 @@ from quorumlog.server.partition.compaction_state import NOT_COMPACTED, Compactio
 from quorumlog.server.partition.start_command import StartCommand, repeats_transactions
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
 _SCRATCH: Final = "copy"
 
 
@@ -87,7 +89,7 @@ def import_logs(
     data_dir: PathArgument,
     *,
     tables: PathArgument | Sequence[PathArgument] = (),
-    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records

@@ -9,9 +9,8 @@ then those of the backup.
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Disk
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.backups.contents import SCRATCH, names_in
@@ -37,6 +36,9 @@ from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.server.partition.bucket.catalog import Catalog
 from quorumlog.types import METADATA_GROUP
 
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
 _LOCAL_PART: Final = "local"
 _WHOLE: Final = "whole"
 _NAME_BUCKET: Final = "Name the node's bucket with --object-storage, and its keys with --keys"
@@ -47,7 +49,7 @@ def restore_partition(
     partition: str,
     target: PathArgument,
     *,
-    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     object_storage: str | None = None,
     allow_missing: bool = False,
 ) -> CopiedLog:

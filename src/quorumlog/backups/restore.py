@@ -24,8 +24,8 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain
+from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog._base.runtime.logger import get_logger
@@ -76,6 +76,9 @@ from quorumlog.server.node.identity import IdentityFile
 from quorumlog.server.node.restored import origin_of_backup
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term
 
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
 _log = get_logger(__name__)
 
 
@@ -112,7 +115,7 @@ def restore_node(
     backups: Sequence[PathArgument],
     data_dir: PathArgument,
     *,
-    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
     keep_all: bool = False,
     object_storage: str | None = None,

@@ -17,7 +17,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.program_end import is_failure
@@ -58,11 +57,22 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog._shared.net.tls.settings import Tls
+    from quorumlog._shared.permissions.answers import Decision, Identity
+    from quorumlog.client.admin.permissions import AsyncPermissions
+    from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import AsyncConsumer
     from quorumlog.client.consuming.mode import Callback, ConsumerOptions
     from quorumlog.client.consuming.standalone import StandaloneMode
     from quorumlog.client.events.dead_letters import DeadLetterFinder
+    from quorumlog.client.events.topic_store import AsyncTopicEventStore
+    from quorumlog.client.groups.admin import AsyncGroup, Kind
+    from quorumlog.client.groups.queue import AsyncQueue
+    from quorumlog.client.producing.deduplication import AppendedOnce
+    from quorumlog.client.producing.producer import AsyncProducer
     from quorumlog.coordination.ports import TablePort
+    from quorumlog.eventstore.event_types import EventTypes
+    from quorumlog.eventstore.subject_keys import SubjectKeys
 
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
@@ -101,7 +111,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     def __init__(
         self,
         *servers: str,
-        tls: "lazy.Tls | None" = None,
+        tls: "Tls | None" = None,
         token: str | os.PathLike[str] | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -257,7 +267,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             self._connector.release()
 
     @part
-    def permissions(self) -> "lazy.AsyncPermissions":
+    def permissions(self) -> "AsyncPermissions":
         """The tokens and rules of the cluster."""
         from quorumlog.client.admin.permissions import AsyncPermissions
 
@@ -281,13 +291,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         await scavenge(self, name, timeout_s)
 
-    async def whoami(self) -> "lazy.Identity":
+    async def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         from quorumlog.client.admin.permissions import whoami
 
         return await whoami(self._nodes, self._request_timeout_s)
 
-    async def can_i(self, operation: str, resource: str) -> "lazy.Decision":
+    async def can_i(self, operation: str, resource: str) -> "Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``."""
         return (await self.permissions.decide([(operation, resource)]))[0]
@@ -307,7 +317,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str | None = None,
-    ) -> "lazy.AsyncProducer[V]":
+    ) -> "AsyncProducer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
         Keep it for many records, and close it at the end. Only a write with a condition needs
@@ -443,7 +453,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
     async def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> "lazy.AppendedOnce":
+    ) -> "AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         Choose it when your program may send a message again, as after a restart or a repeated
@@ -541,10 +551,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self,
         topic: str,
         *,
-        types: "lazy.EventTypes | None" = None,
-        subject_keys: "lazy.SubjectKeys | PathArgument | None" = None,
+        types: "EventTypes | None" = None,
+        subject_keys: "SubjectKeys | PathArgument | None" = None,
         fencing_token: int | None = None,
-    ) -> "lazy.AsyncTopicEventStore":
+    ) -> "AsyncTopicEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
 
@@ -724,7 +734,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.AsyncQueue[V]":
+    ) -> "AsyncQueue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
@@ -752,20 +762,20 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
         return AsyncQueue(self._groups, topic, checked_name("group", group), options)
 
-    def group(self, name: str) -> "lazy.AsyncGroup":
+    def group(self, name: str) -> "AsyncGroup":
         """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
         use ``consumer(group=...)`` or ``queue``."""
         from quorumlog.client.groups.admin import AsyncGroup
 
         return AsyncGroup(self._groups, checks.text("group", name))
 
-    async def list_groups(self) -> "dict[str, lazy.Kind]":
+    async def list_groups(self) -> "dict[str, Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         from quorumlog.client.groups.admin import list_groups
 
         return await list_groups(self._groups)
 
-    async def _dead_letter_producer(self, topic: str) -> "lazy.AsyncProducer[bytes]":
+    async def _dead_letter_producer(self, topic: str) -> "AsyncProducer[bytes]":
         from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
         try:  # first, because the caller may lack the permission to create topics
@@ -781,7 +791,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                     f"topic {topic!r} is compacted, so it would keep only the last dead letter of "
                     "each key: choose another `dead_letter_topic`"
                 )
-        producer: lazy.AsyncProducer[bytes] = self.producer(topic)
+        producer: AsyncProducer[bytes] = self.producer(topic)
         producer._engine.allow_records_of(MAX_DELIVERY_BYTES)
         return producer
 
@@ -794,7 +804,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> "list[lazy.ConsumedBatch]":
+    ) -> "list[ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.metrics import (
     Catalog,
     Counts,
@@ -21,6 +20,8 @@ from quorumlog._base.scalars import argument
 from quorumlog.errors import InvalidArgument
 
 if TYPE_CHECKING:
+    from prometheus_client import Metric
+
     from quorumlog._shared.handlers.source import Source
 
 DEFAULT_MAX_NAMES: Final = 200
@@ -133,12 +134,12 @@ class ClientMetrics:
             raise InvalidArgument(f"max_names must be a whole number from 0, not {max_names!r:.80}")
         self._recorder = Recorder(max_names)
 
-    def collect(self) -> "Iterator[lazy.Metric]":
+    def collect(self) -> "Iterator[Metric]":
         """Return the present values. A registry calls this at each scrape."""
         samples = self._recorder.samples()
         return (_metric_of(family, samples.get(family, {})) for family in CATALOG)
 
-    def describe(self) -> "Iterator[lazy.Metric]":
+    def describe(self) -> "Iterator[Metric]":
         """Return the metrics without values. A registry uses them to refuse duplicates."""
         return (_metric_of(family, {}) for family in CATALOG)
 
@@ -248,7 +249,7 @@ class Recorder:
                 samples.raise_to(_UNFINISHED_AGE, age_s, group)
 
 
-def _metric_of(family: Family, series: dict[Labels, float | Histogram]) -> "lazy.Metric":
+def _metric_of(family: Family, series: dict[Labels, float | Histogram]) -> "Metric":
     # Here, because only a program that has the library calls a collector.
     from prometheus_client import Metric
 

@@ -3,14 +3,15 @@
 from abc import abstractmethod
 from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog.codec import Codec
 from quorumlog.coordination.locking import AsyncLocks
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
 
 if TYPE_CHECKING:
+    from quorumlog.coordination.models import V
     from quorumlog.coordination.ports import TablePort
+    from quorumlog.coordination.table import AsyncTable
 
 
 class AsyncCoordinator(AsyncLocks):
@@ -23,9 +24,7 @@ class AsyncCoordinator(AsyncLocks):
     def _port_of_locks(self) -> "TablePort":
         return self._port_of(LOCKS_TABLE)
 
-    def table(
-        self, name: str, *, codec: "Codec[lazy.V] | None" = None
-    ) -> "lazy.AsyncTable[lazy.V]":
+    def table(self, name: str, *, codec: "Codec[V] | None" = None) -> "AsyncTable[V]":
         """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:

@@ -3,11 +3,12 @@
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog.protocol import table_limits as limits
 
 if TYPE_CHECKING:
+    from quorumlog.coordination.elections import AsyncElection
+    from quorumlog.coordination.locks import AsyncLock
     from quorumlog.coordination.ports import TablePort
 
 
@@ -29,7 +30,7 @@ class AsyncLocks(ABC):
         shared: bool = False,
         value: str = "",
         cancel_on_loss: bool = False,
-    ) -> "lazy.AsyncLock":
+    ) -> "AsyncLock":
         """Return a lock, for ``async with``. Waiters get it in the order of their arrival.
 
         Args:
@@ -53,7 +54,7 @@ class AsyncLocks(ABC):
         timeout_s: float | None = None,
         value: str = "",
         cancel_on_loss: bool = False,
-    ) -> "lazy.AsyncLock":
+    ) -> "AsyncLock":
         """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
         from quorumlog.coordination.locks import AsyncLock, grant_of
 
@@ -61,7 +62,7 @@ class AsyncLocks(ABC):
         grant = grant_of(name, ttl_s, permits, value)
         return AsyncLock(self._port_of_locks(), grant, timeout_s, cancel_on_loss)
 
-    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "lazy.AsyncElection":
+    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "AsyncElection":
         """Return an election.
 
         Args:

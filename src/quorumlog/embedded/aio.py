@@ -34,7 +34,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Executor
 from quorumlog._base.runtime.affinity import Affinity
 from quorumlog._base.runtime.byte_semaphore import ByteSemaphore
@@ -83,8 +82,10 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.embedded.aio_record_reader import AsyncRecordReader
+    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
+    from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
     from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 
@@ -144,7 +145,7 @@ class AsyncLog(Generic[V]):
         max_waiting_bytes: int,
         threads: Iterable[ThreadExecutor] = (),
         *,
-        coder: "lazy.Coder | None" = None,
+        coder: "Coder | None" = None,
     ) -> None:
         """Use :func:`quorumlog.open_async`. ``close`` also closes ``threads``."""
         self._loop = asyncio.get_running_loop()
@@ -444,10 +445,10 @@ class AsyncLog(Generic[V]):
         reader = self._reader(self._log._open_chunks(), begin)
         return complete_items(self._read_versioned(reader, stop, follow))
 
-    async def _open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
-        """A reader of all records from ``start`` on, or of those of ``key``. For event stores."""
+    async def _open_reader(self, start: Start) -> "AsyncRecordReader":
+        """A reader of all records from ``start`` on. For event stores."""
         start = argument(start)
-        chunks = self._log._open_chunks(key)
+        chunks = self._log._open_chunks()
         find = partial(self._log._offset_of_start, start, chunks.end_offset)
         # Only a time has to be searched on the disk.
         begin = await self._run_read(find) if isinstance(start, datetime) else find()
@@ -500,7 +501,7 @@ class AsyncLog(Generic[V]):
         self._check_open()
         await self._executors.maintenance.run(self._log._scavenge)
 
-    async def backup(self, target: PathArgument) -> "lazy.CopiedLog":
+    async def backup(self, target: PathArgument) -> "CopiedLog":
         """See :meth:`quorumlog.EmbeddedLog.backup`. Deletion and compaction continue in the
         meantime."""
         self._check_open()

@@ -11,9 +11,8 @@ import os
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import fields
 from types import TracebackType
-from typing import Final, Generic, Unpack
+from typing import TYPE_CHECKING, Final, Generic, Unpack
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.affinity import check_threads
 from quorumlog._base.runtime.system import (
     PathArgument,
@@ -30,6 +29,10 @@ from quorumlog.embedded.options import coder_of
 from quorumlog.log.config import check_whole
 from quorumlog.types import V
 
+if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.embedded.coder import Coder
+
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
 _WAITING_BYTES_LIMITS: Final = 4096, 16 * 1024**3
 
@@ -38,7 +41,7 @@ def open_async(
     path: PathArgument | None,
     *,
     max_waiting_bytes: int = DEFAULT_MAX_WAITING_BYTES,
-    codec: "lazy.Codec[V] | None" = None,
+    codec: "Codec[V] | None" = None,
     **settings: Unpack[Settings],
 ) -> "Opening[V]":
     """Open the log in directory ``path``, for asyncio. Settings and errors are those of
@@ -73,7 +76,7 @@ class Opening(Generic[V]):
         self,
         opener: Callable[[], EmbeddedLog],
         max_waiting_bytes: int,
-        coder: "lazy.Coder | None" = None,
+        coder: "Coder | None" = None,
     ) -> None:
         self._opener = opener
         self._coder = coder

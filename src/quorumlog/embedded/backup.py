@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.system import (
     PathArgument,
     SystemClock,
@@ -36,12 +36,15 @@ from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import node_of, node_through_links
 
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
 
 def backup(
     source: PathArgument,
     target: PathArgument,
     *,
-    keys: "lazy.KeyRing | PathArgument | None" = None,
+    keys: "KeyRing | PathArgument | None" = None,
     allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in directory ``source`` to ``target``. Any process may use the log in the
@@ -91,7 +94,7 @@ def restore(
     backup: PathArgument,
     target: PathArgument,
     *,
-    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in directory ``backup`` to the new directory ``target``, and check it. It takes

@@ -9,9 +9,8 @@ import os
 from collections.abc import Iterator
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic
+from typing import TYPE_CHECKING, Any, Generic
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog._base.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog._base.scalars import argument, time_in_ms
@@ -28,13 +27,18 @@ from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.replica.following import follow_log
 from quorumlog.types import Offset, Record, Start, V
 
+if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.embedded.coder import Coder
+    from quorumlog.log.segments.key_ring import KeyRing
+
 
 def follow(
     path: PathArgument,
     *,
     poll_s: float = 0.05,
-    keys: "lazy.KeyRing | PathArgument | None" = None,
-    codec: "lazy.Codec[V] | None" = None,
+    keys: "KeyRing | PathArgument | None" = None,
+    codec: "Codec[V] | None" = None,
 ) -> "LogFollower[V]":
     """Read the log in directory ``path``, whether a process is writing it or not.
 
@@ -62,7 +66,7 @@ def follow(
     return LogFollower(log, poll_s, Stop(), coder=coder)
 
 
-def _reloading_ring(keys: "lazy.KeyRing | PathArgument | None") -> "lazy.KeyRing | None":
+def _reloading_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
     """The key ring. If ``keys`` is a path, the ring loads the file again when a key is unknown.
     Errors are those of ``key_ring``."""
     if not isinstance(keys, str | os.PathLike):
@@ -88,7 +92,7 @@ class LogFollower(Generic[V]):
     """
 
     def __init__(
-        self, log: FollowedLog, poll_s: float, stop: Stop, *, coder: "lazy.Coder | None" = None
+        self, log: FollowedLog, poll_s: float, stop: Stop, *, coder: "Coder | None" = None
     ) -> None:
         """Use :func:`quorumlog.follow`. ``stop`` ends reads that wait; ``close`` sets it."""
         self._files = log

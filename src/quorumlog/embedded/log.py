@@ -13,7 +13,6 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Clock, Disk
 from quorumlog._base.runtime.checks import many_records
 from quorumlog._base.runtime.complete_reads import complete_read
@@ -71,12 +70,16 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedLog
     from quorumlog.embedded.record_reader import Chunks, RecordReader
-    from quorumlog.log.cleaning.maintenance import MaintenanceTask
+    from quorumlog.log.backup.log_copy import CopiedLog
+    from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
+    from quorumlog.log.inspection.damage import Finding
     from quorumlog.log.key_index.key_reads import KeyReads
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
     from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
+    from quorumlog.log.key_index.store import Conversion, KeyStore
 
 T = TypeVar("T")
 
@@ -107,9 +110,9 @@ class EmbeddedLog(Generic[V]):
         clock: Clock,
         options: Options | None = None,
         process_id: Callable[[], int] = lambda: 0,
-        open_key_store: "Callable[[], lazy.KeyStore | lazy.Conversion] | None" = None,
+        open_key_store: "Callable[[], KeyStore | Conversion] | None" = None,
         *,
-        coder: "lazy.Coder | None" = None,
+        coder: "Coder | None" = None,
         is_backup: bool = False,
     ) -> None:
         """Use :func:`quorumlog.open`.
@@ -142,7 +145,7 @@ class EmbeddedLog(Generic[V]):
         """Separate from the maintenance mutex, which a compaction may hold for hours."""
         self._scrubbing: ScrubThread | None = None
         self._keyed: KeyedLog | None = None
-        self.last_housekeeping: lazy.MaintenanceReport | None = None
+        self.last_housekeeping: MaintenanceReport | None = None
         """The report of the last run of retention and compaction. Check its ``errors``."""
         self._on_fenced: Callable[[], None] = _nothing
         """Called, on any thread, when a call finds that the log is fenced."""
@@ -178,7 +181,7 @@ class EmbeddedLog(Generic[V]):
         config: LogConfig,
         clock: Clock,
         options: Options,
-        open_key_store: "Callable[[], lazy.KeyStore | lazy.Conversion] | None",
+        open_key_store: "Callable[[], KeyStore | Conversion] | None",
     ) -> None:
         """Create what works on the open log: the group commit, the key index and maintenance."""
         self._commits = GroupCommit(self._log, clock, self._written)
@@ -256,7 +259,7 @@ class EmbeddedLog(Generic[V]):
         return None if self._maintenance_thread is None else self._maintenance_thread.failure
 
     @property
-    def scrub_findings(self) -> "tuple[lazy.Finding, ...]":
+    def scrub_findings(self) -> "tuple[Finding, ...]":
         """The newest 1000 findings of the scrubber (``scrub_bytes_s``), oldest first.
 
         Each finding is also logged once, as ``rot_found``. The findings remain available after
@@ -453,8 +456,8 @@ class EmbeddedLog(Generic[V]):
         begin, stop = checked_range(first, end, log_range, follow=follow, reverse=False)
         return self._decoded(self._read_versioned(self._open_reader(begin), stop, follow))
 
-    def _open_reader(self, start: Start, key: bytes | None = None) -> "RecordReader":
-        """Read records with their versions, all or those of ``key``. For event stores.
+    def _open_reader(self, start: Start) -> "RecordReader":
+        """Read records with their versions. For event stores.
 
         Raises:
             OffsetOutOfRange: ``start`` is an offset that the log does not have.
@@ -462,7 +465,7 @@ class EmbeddedLog(Generic[V]):
         """
         from quorumlog.embedded.record_reader import RecordReader
 
-        chunks = self._open_chunks(key)
+        chunks = self._open_chunks()
         return RecordReader(
             chunks,
             self._offset_of_start(start, chunks.end_offset),
@@ -482,11 +485,11 @@ class EmbeddedLog(Generic[V]):
         begin, _ = checked_range(start, None, log_range, follow=True, reverse=False)
         return begin
 
-    def _open_chunks(self, key: bytes | None = None) -> "Chunks":
+    def _open_chunks(self) -> "Chunks":
         """For :mod:`quorumlog.embedded.aio`, which waits for new records in another way."""
         from quorumlog.embedded.record_reader import Chunks
 
-        return Chunks(self._log, self._require_keyed(), self.end_offset, key)
+        return Chunks(self._log, self._require_keyed(), self.end_offset)
 
     def read(
         self,
@@ -579,7 +582,7 @@ class EmbeddedLog(Generic[V]):
         with self._deletion_mutex:
             return self._waking(lambda: self._delete_before(begin))
 
-    def backup(self, target: PathArgument) -> "lazy.CopiedLog":
+    def backup(self, target: PathArgument) -> "CopiedLog":
         """Copy this log to the directory ``target``, see :func:`quorumlog.backup`.
 
         Other threads can append, read and delete in the meantime.
@@ -591,7 +594,7 @@ class EmbeddedLog(Generic[V]):
             raise InvalidArgument("a log in memory cannot be backed up: open it in a directory")
         return backup(self._directory, target)
 
-    def housekeep(self) -> "lazy.MaintenanceReport":
+    def housekeep(self) -> "MaintenanceReport":
         """Apply ``retention`` and ``compaction`` now, and return when they are done.
 
         Raises:

@@ -10,21 +10,23 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
-from quorumlog._base import lazy
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.types import Record, V
 
 if TYPE_CHECKING:
+    from pyarrow import RecordBatch, RecordBatchReader
+
     from quorumlog._shared.arrow.frames import Frames
+    from quorumlog.log.format.page import Page
 
 
 class Part(NamedTuple):
     """Stored batches, of which only the records with offsets in ``[start, end)`` belong to the
     read."""
 
-    page: "lazy.Page"
+    page: "Page"
     start: int
     end: int
 
@@ -44,7 +46,7 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
             cursor.offset = batches[-1].header.next_offset
 
 
-def _pages(batches: list[Batch]) -> Iterator["lazy.Page"]:
+def _pages(batches: list[Batch]) -> Iterator["Page"]:
     """The RECORDS batches among ``batches`` as pages. The log returns single batches, which it has
     verified, for a filter, a short read, and from a transaction or corruption on."""
     # Not at the top, because a program that only appends does not need it.
@@ -77,7 +79,7 @@ class LogRead(chain[Record[V]]):
         """End the iteration, and release its files."""
         self._records.close()
 
-    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "lazy.RecordBatchReader":
+    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "RecordBatchReader":
         """Return all records of this read as an Arrow stream, however far the iterator has come.
 
         Arguments and columns are those of ``Consumer.to_arrow``, without ``partition``.
@@ -128,9 +130,7 @@ class AsyncLogRead(Generic[V]):
         """End the iteration, and release its files."""
         await self._records.aclose()
 
-    def to_arrow(
-        self, *, json: bool = False, schema: Any = None
-    ) -> "AsyncIterator[lazy.RecordBatch]":
+    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "AsyncIterator[RecordBatch]":
         """Iterate over all records of this read as Arrow record batches, at least one. Arguments
         and errors are those of ``LogRead.to_arrow``."""
         if self._parts is None:

@@ -6,7 +6,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypedDict
 
-from quorumlog._base import lazy
 from quorumlog._base.ports import Disk
 from quorumlog._base.runtime.system import (
     PathArgument,
@@ -25,7 +24,11 @@ from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.types import V
 
 if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_index.store import Conversion, KeyStore
+    from quorumlog.log.segments.key_ring import KeyRing
+    from quorumlog.protocol.retention import Retention
 
 
 class Settings(TypedDict, total=False):
@@ -35,11 +38,11 @@ class Settings(TypedDict, total=False):
     segment_bytes: int
     compression: str | None
     compression_level: int
-    retention: "lazy.Retention | None"
-    compaction: "lazy.Compaction | None"
+    retention: "Retention | None"
+    compaction: "Compaction | None"
     housekeeping_interval_s: float
     scrub_bytes_s: int | None
-    keys: "lazy.KeyRing | PathArgument | None"
+    keys: "KeyRing | PathArgument | None"
     key_index: bool
     retention_ms: int | None
     retention_bytes: int | None
@@ -53,16 +56,16 @@ def open(
     segment_bytes: int = DEFAULT_SEGMENT_BYTES,
     compression: str | None = None,
     compression_level: int = DEFAULT_LEVEL,
-    retention: "lazy.Retention | None" = None,
-    compaction: "lazy.Compaction | None" = None,
+    retention: "Retention | None" = None,
+    compaction: "Compaction | None" = None,
     housekeeping_interval_s: float = 30.0,
     scrub_bytes_s: int | None = None,
-    keys: "lazy.KeyRing | PathArgument | None" = None,
+    keys: "KeyRing | PathArgument | None" = None,
     key_index: bool = False,
     retention_ms: int | None = None,
     retention_bytes: int | None = None,
     retention_records: int | None = None,
-    codec: "lazy.Codec[V] | None" = None,
+    codec: "Codec[V] | None" = None,
 ) -> EmbeddedLog[V]:
     """Open the log in directory ``path`` for reading and writing. Create it if it does not exist.
 

@@ -42,7 +42,7 @@ from quorumlog.log.format.compression import first_batches
 from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.reading import EncodedRecords, read_entries, records_in
 from quorumlog.log.key_index.search import Hits, Search, Searcher, plan
-from quorumlog.log.key_index.selectors import AnySelector, Selector, selected
+from quorumlog.log.key_index.selectors import AnySelector, selected
 from quorumlog.log.log import Log
 from quorumlog.types import Index, Offset, VersionedRecord
 
@@ -84,20 +84,14 @@ class Chunks:
     It does not know where the reader is. So a read that is cancelled can be repeated.
     """
 
-    def __init__(
-        self, log: Log, keyed: KeyedLog, end_offset: Offset, key: bytes | None = None
-    ) -> None:
-        """``end_offset`` is the end of the log when the reader is opened. ``key`` is for the
-        released ``open_reader``: event stores filter for themselves."""
+    def __init__(self, log: Log, keyed: KeyedLog, end_offset: Offset) -> None:
+        """``end_offset`` is the end of the log when the reader is opened."""
         self._log = log
         self._keyed = keyed
         self.end_offset = end_offset
         self.wanted: ReadFilter | None = None
         """Set by ``filter_by`` of the reader."""
         self.searcher: Searcher | None = None
-        self._key = key
-        if key is not None:
-            self.searcher = Searcher(Search([[Selector(key)]], end_offset))
 
     def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
         """Records from ``place`` on, and the place after them. ``limit`` is the end of the log.
@@ -110,10 +104,7 @@ class Chunks:
         """
         if self.searcher is None:
             return self._scan(place, limit)
-        records, place = self._search(self.searcher, place, limit)
-        if self._key is not None:
-            records = [record for record in records if record.key == self._key]
-        return records, place
+        return self._search(self.searcher, place, limit)
 
     def _search(
         self, searcher: Searcher, place: Place, limit: int

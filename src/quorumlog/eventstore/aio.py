@@ -25,7 +25,6 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.checks import number
 from quorumlog._base.runtime.complete_reads import complete_items, complete_read
 from quorumlog._base.runtime.threads import to_thread
@@ -101,8 +100,11 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.api import AsyncAggregates
     from quorumlog.eventstore.aggregates.calls import TaskCalls
     from quorumlog.eventstore.backward import Window
+    from quorumlog.eventstore.queries import Fold, LoadedQuery, Query
+    from quorumlog.eventstore.subscription import AsyncSubscription
 
 S = TypeVar("S")
 S2 = TypeVar("S2")
@@ -149,7 +151,7 @@ class AsyncEventStore:
         stream: str | None,
         *events: object,
         expected: Expected | EllipsisType = ...,
-        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        unless: "Query | LoadedQuery | None" = None,
         after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -202,7 +204,7 @@ class AsyncEventStore:
         events: Iterable[tuple[str | None, object]],
         *,
         expected: Mapping[str, Expected] | None = None,
-        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        unless: "Query | LoadedQuery | None" = None,
         after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -253,9 +255,9 @@ class AsyncEventStore:
     async def load(self, stream: str) -> LoadedStream: ...
 
     @overload
-    async def load(self, stream: "lazy.Query") -> "lazy.LoadedQuery": ...
+    async def load(self, stream: "Query") -> "LoadedQuery": ...
 
-    async def load(self, stream: "str | lazy.Query") -> "LoadedStream | lazy.LoadedQuery":
+    async def load(self, stream: "str | Query") -> "LoadedStream | LoadedQuery":
         """All events of a stream, and the version that an append which depends on them expects. For
         a ``Query``, its events in a result that the append takes as ``unless``.
 
@@ -273,7 +275,7 @@ class AsyncEventStore:
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
 
-    async def _load_query(self, query: "lazy.Query") -> "lazy.LoadedQuery":
+    async def _load_query(self, query: "Query") -> "LoadedQuery":
         from quorumlog.eventstore.queries import LoadedQuery
         from quorumlog.log.key_index.query_paging import QueryLoad
 
@@ -308,7 +310,7 @@ class AsyncEventStore:
     @overload
     async def decide(
         self,
-        folds: "lazy.Fold[S] | tuple[lazy.Fold[S]]",
+        folds: "Fold[S] | tuple[Fold[S]]",
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -320,7 +322,7 @@ class AsyncEventStore:
     @overload
     async def decide(
         self,
-        folds: "tuple[lazy.Fold[S], lazy.Fold[S2]]",
+        folds: "tuple[Fold[S], Fold[S2]]",
         decide: Callable[[S, S2, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -332,7 +334,7 @@ class AsyncEventStore:
     @overload
     async def decide(
         self,
-        folds: "tuple[lazy.Fold[S], lazy.Fold[S2], lazy.Fold[S3]]",
+        folds: "tuple[Fold[S], Fold[S2], Fold[S3]]",
         decide: Callable[[S, S2, S3, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -344,7 +346,7 @@ class AsyncEventStore:
     @overload
     async def decide(
         self,
-        folds: "list[lazy.Fold[Any]]",
+        folds: "list[Fold[Any]]",
         decide: Callable[..., object],
         *arguments: object,
         command_id: str | UUID | None = None,
@@ -355,7 +357,7 @@ class AsyncEventStore:
 
     async def decide(
         self,
-        folds: "lazy.Fold[Any] | Sequence[lazy.Fold[Any]]",
+        folds: "Fold[Any] | Sequence[Fold[Any]]",
         decide: Callable[..., object],
         *arguments: object,
         command_id: str | UUID | None = None,
@@ -406,7 +408,7 @@ class AsyncEventStore:
         snapshot_every: int | None = None,
         max_attempts: int | None = None,
         allow_truncated: bool = False,
-    ) -> "lazy.AsyncAggregates[S]":
+    ) -> "AsyncAggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Prefer it to ``load`` and ``append`` when new events depend on the state of their stream: it
@@ -448,7 +450,7 @@ class AsyncEventStore:
 
     def read(
         self,
-        stream: "str | lazy.Query",
+        stream: "str | Query",
         start: int | datetime | None = None,
         *,
         reverse: bool = False,
@@ -494,7 +496,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -536,9 +538,9 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
         allow_follower: bool = False,
-    ) -> "lazy.AsyncSubscription":
+    ) -> "AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         Choose it to follow the store from a position that your program keeps. For a read model in
@@ -572,7 +574,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.

@@ -31,7 +31,6 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.checks import number
 from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog._base.scalars import argument, thread_timeout, whole
@@ -107,8 +106,11 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.api import Aggregates
     from quorumlog.eventstore.aggregates.calls import ThreadCalls
     from quorumlog.eventstore.backward import Window
+    from quorumlog.eventstore.queries import Fold, LoadedQuery, Query
+    from quorumlog.eventstore.subscription import Subscription
 
 S = TypeVar("S")
 S2 = TypeVar("S2")
@@ -127,7 +129,7 @@ class EventStore:
     @overload
     def decide(
         self,
-        folds: "lazy.Fold[S] | tuple[lazy.Fold[S]]",
+        folds: "Fold[S] | tuple[Fold[S]]",
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -139,7 +141,7 @@ class EventStore:
     @overload
     def decide(
         self,
-        folds: "tuple[lazy.Fold[S], lazy.Fold[S2]]",
+        folds: "tuple[Fold[S], Fold[S2]]",
         decide: Callable[[S, S2, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -151,7 +153,7 @@ class EventStore:
     @overload
     def decide(
         self,
-        folds: "tuple[lazy.Fold[S], lazy.Fold[S2], lazy.Fold[S3]]",
+        folds: "tuple[Fold[S], Fold[S2], Fold[S3]]",
         decide: Callable[[S, S2, S3, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -163,7 +165,7 @@ class EventStore:
     @overload
     def decide(
         self,
-        folds: "list[lazy.Fold[Any]]",
+        folds: "list[Fold[Any]]",
         decide: Callable[..., object],
         *arguments: object,
         command_id: str | UUID | None = None,
@@ -174,7 +176,7 @@ class EventStore:
 
     def decide(
         self,
-        folds: "lazy.Fold[Any] | Sequence[lazy.Fold[Any]]",
+        folds: "Fold[Any] | Sequence[Fold[Any]]",
         decide: Callable[..., object],
         *arguments: object,
         command_id: str | UUID | None = None,
@@ -219,7 +221,7 @@ class EventStore:
 
     def read(
         self,
-        stream: "str | lazy.Query",
+        stream: "str | Query",
         start: int | datetime | None = None,
         *,
         reverse: bool = False,
@@ -269,7 +271,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -330,9 +332,9 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
         allow_follower: bool = False,
-    ) -> "lazy.Subscription":
+    ) -> "Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         Choose it to follow the store from a position that your program keeps. For a read model in
@@ -364,7 +366,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.
@@ -429,7 +431,7 @@ class EventStore:
         stream: str | None,
         *events: object,
         expected: Expected | EllipsisType = ...,
-        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        unless: "Query | LoadedQuery | None" = None,
         after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -482,7 +484,7 @@ class EventStore:
         events: Iterable[tuple[str | None, object]],
         *,
         expected: Mapping[str, Expected] | None = None,
-        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        unless: "Query | LoadedQuery | None" = None,
         after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -533,9 +535,9 @@ class EventStore:
     def load(self, stream: str) -> LoadedStream: ...
 
     @overload
-    def load(self, stream: "lazy.Query") -> "lazy.LoadedQuery": ...
+    def load(self, stream: "Query") -> "LoadedQuery": ...
 
-    def load(self, stream: "str | lazy.Query") -> "LoadedStream | lazy.LoadedQuery":
+    def load(self, stream: "str | Query") -> "LoadedStream | LoadedQuery":
         """All events of a stream, and the version that an append which depends on them expects. For
         a ``Query``, its events in a result that the append takes as ``unless``.
 
@@ -553,7 +555,7 @@ class EventStore:
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
 
-    def _load_query(self, query: "lazy.Query") -> "lazy.LoadedQuery":
+    def _load_query(self, query: "Query") -> "LoadedQuery":
         from quorumlog.eventstore.queries import LoadedQuery
         from quorumlog.log.key_index.query_paging import QueryLoad
 
@@ -594,7 +596,7 @@ class EventStore:
         snapshot_every: int | None = None,
         max_attempts: int | None = None,
         allow_truncated: bool = False,
-    ) -> "lazy.Aggregates[S]":
+    ) -> "Aggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Prefer it to ``load`` and ``append`` when new events depend on the state of their stream: it

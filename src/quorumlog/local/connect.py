@@ -13,7 +13,6 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.system import PathArgument, SystemDisk, require_posix
 from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.errors import InvalidArgument
@@ -22,7 +21,12 @@ from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.shared_directory import IDENTITY_NAME, LAST_RUN_NAME, SETTINGS_NAME
 
 if TYPE_CHECKING:
+    from quorumlog._shared.net.tls.settings import Tls
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.client import AsyncClient
     from quorumlog.client.local_transport import LocalConnector
+    from quorumlog.client.metrics import ClientMetrics
+    from quorumlog.client.transport import Connector
 
 
 def connect(
@@ -30,12 +34,12 @@ def connect(
     *,
     mode: Mode | None = None,
     exclusive: bool | None = None,
-    tls: "lazy.Tls | None" = None,
+    tls: "Tls | None" = None,
     token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
-    metrics: "lazy.ClientMetrics | None" = None,
-) -> "lazy.Client":
+    metrics: "ClientMetrics | None" = None,
+) -> "Client":
     """Return a client of the data at ``address``: in memory, in a directory or in a cluster.
 
     Most programs begin here, or with ``connect_async`` for asyncio. Use the client in a ``with``
@@ -79,12 +83,12 @@ def connect_async(
     *,
     mode: Mode | None = None,
     exclusive: bool | None = None,
-    tls: "lazy.Tls | None" = None,
+    tls: "Tls | None" = None,
     token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
-    metrics: "lazy.ClientMetrics | None" = None,
-) -> "lazy.AsyncClient":
+    metrics: "ClientMetrics | None" = None,
+) -> "AsyncClient":
     """Return a client for asyncio: of data in memory, in a directory or in a cluster.
 
     Most asyncio programs begin here. Use the client in ``async with``, or await it. ``address`` is
@@ -99,8 +103,8 @@ def connect_async(
 
 
 def client_arguments(
-    place: "list[str] | lazy.Connector",
-    tls: "lazy.Tls | None",
+    place: "list[str] | Connector",
+    tls: "Tls | None",
     token: PathArgument | None,
     request_timeout_s: float,
     connect_timeout_s: float,
@@ -128,7 +132,7 @@ def one_address(*addresses: PathArgument | None) -> Address:
     return servers
 
 
-def place_at(address: Address) -> "list[str] | lazy.Connector":
+def place_at(address: Address) -> "list[str] | Connector":
     """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
         from quorumlog.local.in_process.memory import memory_connector
@@ -179,7 +183,7 @@ def _with_backup(connector: "LocalConnector", *sources: str) -> "LocalConnector"
 
 async def _back_up(
     sources: Sequence[str],
-    client: "lazy.AsyncClient",
+    client: "AsyncClient",
     path: PathArgument,
     keys: PathArgument | None,
 ) -> None:

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, ov
 
 import msgpack
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog._base.scalars import argument, as_bytes, event_time_in_ms, known_ms
 from quorumlog.codec import Codec, encoded
@@ -34,14 +33,16 @@ from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
 
 if TYPE_CHECKING:
+    from sqlalchemy import Connection as SqlConnection
+    from sqlalchemy import MetaData
+    from sqlalchemy import Table as SqlTable
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+    from sqlalchemy.orm import Session, scoped_session
+
     from quorumlog.outbox.with_sqlalchemy import SqlAlchemyStatements
 
-AsyncDatabase: TypeAlias = (
-    "lazy.AsyncConnection | lazy.AsyncSession | lazy.async_scoped_session[Any]"
-)
-Database: TypeAlias = (
-    "lazy.SqlConnection | lazy.Session | lazy.scoped_session[Any] | Connection | Cursor"
-)
+AsyncDatabase: TypeAlias = "AsyncConnection | AsyncSession | async_scoped_session[Any]"
+Database: TypeAlias = "SqlConnection | Session | scoped_session[Any] | Connection | Cursor"
 
 T = TypeVar("T")
 
@@ -84,7 +85,7 @@ class Outbox:
 
     def __init__(
         self,
-        metadata: "lazy.MetaData | None" = None,
+        metadata: "MetaData | None" = None,
         name: str = DEFAULT_NAME,
         *,
         schema: str | None = None,
@@ -98,17 +99,17 @@ class Outbox:
             self._schema = self.table.schema
 
     @cached_property
-    def table(self) -> "lazy.SqlTable":
+    def table(self) -> "SqlTable":
         """The records that are not in the log yet, as a table of SQLAlchemy."""
         return self._tables[0]
 
     @cached_property
-    def _identity(self) -> "lazy.SqlTable":
+    def _identity(self) -> "SqlTable":
         return self._tables[1]
 
     @cached_property
-    def _tables(self) -> "tuple[lazy.SqlTable, lazy.SqlTable]":
-        tables: tuple[lazy.SqlTable, lazy.SqlTable] = _with_sqlalchemy().define(
+    def _tables(self) -> "tuple[SqlTable, SqlTable]":
+        tables: tuple[SqlTable, SqlTable] = _with_sqlalchemy().define(
             None, self._name, self._schema
         )
         return tables

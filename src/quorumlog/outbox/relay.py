@@ -10,12 +10,11 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 import sqlalchemy as sql
 from sqlalchemy.exc import SQLAlchemyError
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import start_task
@@ -38,6 +37,9 @@ from quorumlog.outbox.rows import Rows
 from quorumlog.outbox.work import RelayRun
 from quorumlog.protocol.names import OUTBOX_TABLE
 from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _log = get_logger(__name__)
 
@@ -77,7 +79,7 @@ class AsyncRelay:
     def __init__(
         self,
         outbox: Outbox,
-        engine: "sql.Engine | lazy.AsyncEngine | DjangoConnection",
+        engine: "sql.Engine | AsyncEngine | DjangoConnection",
         client: AsyncClient,
         *,
         poll_s: float = DEFAULT_POLL_S,
@@ -98,7 +100,7 @@ class AsyncRelay:
                 f"database_timeout_s must be greater than 0 and at most {_MAX_DATABASE_TIMEOUT_S}, "
                 f"not {database_timeout_s}"
             )
-        self._engine: sql.Engine | lazy.AsyncEngine = engine_of(engine)
+        self._engine: sql.Engine | AsyncEngine = engine_of(engine)
         if not isinstance(getattr(engine, "sync_engine", self._engine), sql.Engine):
             raise InvalidArgument(
                 "engine must be an Engine, an AsyncEngine or a Django connection, not "

@@ -2,9 +2,8 @@
 
 import re
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, overload
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.callables import check_plain, ran
 from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError
@@ -13,6 +12,9 @@ from quorumlog.eventstore.models import STREAM_DELETED, Event
 from quorumlog.eventstore.selection import filter_items, type_selectors
 from quorumlog.log.key_index.queries import AnyItem, QueryItem, SearchCondition, matches
 from quorumlog.tracing import hooks
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.queries import Query
 
 Handler = Callable[[Event, Any], object]
 """Applies an event to the read model. The second argument is the connection or session."""
@@ -87,7 +89,7 @@ class Projection:
         *,
         version: int = 1,
         types: EventTypes | None = None,
-        query: "lazy.Query | None" = None,
+        query: "Query | None" = None,
     ) -> None:
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise ConfigError(

@@ -17,7 +17,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.cancellation import finish
 from quorumlog._base.scalars import argument
 from quorumlog.errors import ConfigError, TimedOut
@@ -27,6 +26,8 @@ from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.testing.processes import Process, fork_server, remove_at_end
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.client import AsyncClient
     from quorumlog.protocol._pb import quorumlog_pb2
 
 _SETTINGS: Final[dict[str, Any]] = {
@@ -209,14 +210,14 @@ class Cluster:
         """The HOST:PORT of each node, for any client."""
         return [node.address for node in self.nodes]
 
-    def client(self, **options: Any) -> "lazy.Client":
+    def client(self, **options: Any) -> "Client":
         """Return a new client with these ``options`` of :class:`quorumlog.Client`. It is closed
         with the cluster, if not before."""
         from quorumlog.client.blocking.client import Client
 
         return self._stack.enter_context(Client(*self.servers, **self._as_node(options)))
 
-    def async_client(self, **options: Any) -> "lazy.AsyncClient":
+    def async_client(self, **options: Any) -> "AsyncClient":
         """Return a new client with these ``options`` of :class:`quorumlog.AsyncClient`. Use it in
         ``async with``."""
         from quorumlog.client.client import AsyncClient

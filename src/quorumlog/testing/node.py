@@ -6,14 +6,16 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.system import environment_without_settings
 from quorumlog._base.scalars import argument
 from quorumlog.errors import TimedOut
 from quorumlog.testing.messages import Inherited, Routes, receive
 from quorumlog.testing.processes import Process
+
+if TYPE_CHECKING:
+    from quorumlog.server.node.config import NodeConfig
 
 TIMEOUT_S: Final = 30.0
 """Default limit for the time in which a node starts, stops or becomes ready."""
@@ -30,7 +32,7 @@ class ClusterNode:
     coroutine, call them with ``asyncio.to_thread``. ``output`` is the file with its log output.
     """
 
-    def __init__(self, config: "lazy.NodeConfig", output: Path, routes: Routes) -> None:
+    def __init__(self, config: "NodeConfig", output: Path, routes: Routes) -> None:
         self.name = config.name
         self.address = config.listen
         """HOST:PORT for clients. A restart does not change it."""

@@ -10,15 +10,18 @@ counts as 66 bytes of ``max_record_bytes``.
 """
 
 from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.tracing import hooks
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import TracerProvider
 
 __all__ = ["disable", "enable", "process"]
 
 
-def enable(provider: "lazy.TracerProvider | None" = None) -> None:
+def enable(provider: "TracerProvider | None" = None) -> None:
     """Create spans in this process, and pass their contexts on in the headers of records.
 
     Producers and transactions that exist already are not traced.

@@ -780,17 +780,6 @@ def test_a_conflict_names_a_wrong_end_together_with_the_keys() -> None:
     assert (refused.value.failed, refused.value.end) == (((b"a", 3, None),), (5, 0))
 
 
-def test_the_released_open_reader_takes_a_key() -> None:
-    with quorumlog.open(None, key_index=True) as log:
-        log.append_keyed([(b"%d" % (number % 50), b"") for number in range(100)])
-        reader = log._open_reader(0, b"1")
-        log.append_keyed([(b"2", b""), (b"1", b"")])
-        offsets = []
-        while records := reader.read(wait=False):
-            offsets += [record.offset for record in records]
-        assert offsets == [1, 51, 101]
-
-
 def test_a_keyed_record_without_its_offset_delta_is_an_invalid_batch():
     body = RecordBatch(records=[{"key": b"a"}, {"key": b"b"}], offset_deltas=[3])
     with pytest.raises(InvalidBatch, match="only 1 offset deltas"):

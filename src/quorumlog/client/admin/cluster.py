@@ -9,9 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
-from typing import Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import gather
@@ -33,6 +32,9 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_config import TopicConfig, contradictions
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+
+if TYPE_CHECKING:
+    from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
 
 T = TypeVar("T")
 
@@ -408,7 +410,7 @@ class AdminClient:
 
     # ------------------------------------------------------------------------------ the cluster
 
-    async def cluster_status(self) -> "lazy.ClusterInfo":
+    async def cluster_status(self) -> "ClusterInfo":
         """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
@@ -431,7 +433,7 @@ class AdminClient:
         same = [each for each in answers if each.cluster_id == info.cluster_id]
         return max(same, key=_completeness)
 
-    async def _status_of(self, address: str) -> "lazy.ClusterInfo | None":
+    async def _status_of(self, address: str) -> "ClusterInfo | None":
         """Return None if the node does not respond."""
         from quorumlog.client.admin.problems import status_of
 
@@ -444,7 +446,7 @@ class AdminClient:
             return None
         return status_of(status)
 
-    async def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "lazy.StopInfo":
+    async def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "StopInfo":
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.
 
         That is the case when each of its partitions, and the cluster's metadata, has a majority of
@@ -467,7 +469,7 @@ class AdminClient:
         )
         return stop_info(answer)
 
-    async def plan_balance(self) -> "lazy.BalanceInfo":
+    async def plan_balance(self) -> "BalanceInfo":
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
@@ -573,7 +575,7 @@ class AdminClient:
         balance: bool | None = None,
         keep_deleted_s: int | None = None,
         expire_groups_after_s: int | None = None,
-    ) -> "lazy.ClusterSettings":
+    ) -> "ClusterSettings":
         """Change the settings of the cluster that are given. Returns all settings.
 
         Args:
@@ -732,6 +734,6 @@ def _check_partitions(count: int | None) -> None:
         raise InvalidArgument("partitions must be at least 1, not 0")
 
 
-def _completeness(info: "lazy.ClusterInfo") -> tuple[bool, int, int]:
+def _completeness(info: "ClusterInfo") -> tuple[bool, int, int]:
     """Return a sort key: the most complete response has the highest."""
     return info.has_majority, -info.partitions_unknown, info.commit_index

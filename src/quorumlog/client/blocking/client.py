@@ -16,7 +16,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Literal
 from weakref import WeakSet
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.affinity import at_fork, check_running
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.program_end import is_failure
@@ -56,9 +55,21 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog._shared.net.tls.settings import Tls
+    from quorumlog._shared.permissions.answers import Decision, Identity
+    from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
+    from quorumlog.client.admin.permissions import Permissions
     from quorumlog.client.blocking.consumer import Consumer
+    from quorumlog.client.blocking.producer import Producer
+    from quorumlog.client.blocking.queue import Queue
     from quorumlog.client.blocking.topic_log import TopicLog, TopicSnapshots
+    from quorumlog.client.blocking.topic_store import TopicEventStore
+    from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.mode import Callback
+    from quorumlog.client.groups.admin import Group, Kind
+    from quorumlog.client.producing.deduplication import AppendedOnce
+    from quorumlog.eventstore.event_types import EventTypes
+    from quorumlog.eventstore.subject_keys import SubjectKeys
 
 
 class Client(Coordinator):
@@ -74,7 +85,7 @@ class Client(Coordinator):
     def __init__(
         self,
         *servers: str,
-        tls: "lazy.Tls | None" = None,
+        tls: "Tls | None" = None,
         token: PathArgument | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -126,7 +137,7 @@ class Client(Coordinator):
         self._background.take_over(background, client)
 
     @part
-    def permissions(self) -> "lazy.Permissions":
+    def permissions(self) -> "Permissions":
         """The tokens and rules of the cluster."""
         from quorumlog.client.admin.permissions import Permissions
 
@@ -203,10 +214,10 @@ class Client(Coordinator):
         self,
         topic: str,
         *,
-        types: "lazy.EventTypes | None" = None,
-        subject_keys: "lazy.SubjectKeys | PathArgument | None" = None,
+        types: "EventTypes | None" = None,
+        subject_keys: "SubjectKeys | PathArgument | None" = None,
         fencing_token: int | None = None,
-    ) -> "lazy.TopicEventStore":
+    ) -> "TopicEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
 
@@ -530,7 +541,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.list_topics(usage=usage, deleted=deleted))
 
-    def cluster_status(self) -> "lazy.ClusterInfo":
+    def cluster_status(self) -> "ClusterInfo":
         """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
@@ -538,7 +549,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.cluster_status())
 
-    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "lazy.StopInfo":
+    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "StopInfo":
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.
 
         That is the case when each of its partitions, and the cluster's metadata, has a majority of
@@ -557,7 +568,7 @@ class Client(Coordinator):
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
         )
 
-    def plan_balance(self) -> "lazy.BalanceInfo":
+    def plan_balance(self) -> "BalanceInfo":
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
@@ -623,7 +634,7 @@ class Client(Coordinator):
         balance: bool | None = None,
         keep_deleted_s: int | None = None,
         expire_groups_after_s: int | None = None,
-    ) -> "lazy.ClusterSettings":
+    ) -> "ClusterSettings":
         """Change the settings of the cluster that are given. Returns all settings.
 
         Args:
@@ -761,11 +772,11 @@ class Client(Coordinator):
         """
         self._background.run(self._client.scavenge_topic(name, timeout_s=timeout_s))
 
-    def whoami(self) -> "lazy.Identity":
+    def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         return self._background.run(self._client.whoami())
 
-    def can_i(self, operation: str, resource: str) -> "lazy.Decision":
+    def can_i(self, operation: str, resource: str) -> "Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``.
         """
@@ -784,7 +795,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str | None = None,
-    ) -> "lazy.Producer[V]":
+    ) -> "Producer[V]":
         """Return a producer for one topic. This is the usual way to write records.
 
         Keep it for many records, and close it at the end. Only a write with a condition needs
@@ -842,7 +853,7 @@ class Client(Coordinator):
 
     def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> "lazy.AppendedOnce":
+    ) -> "AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         Choose it when your program may send a message again, as after a restart or a repeated
@@ -1058,7 +1069,7 @@ class Client(Coordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "lazy.Queue[V]":
+    ) -> "Queue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
@@ -1098,7 +1109,7 @@ class Client(Coordinator):
         )
         return self._background.register(Queue(made, self._background), again)
 
-    def group(self, name: str) -> "lazy.Group":
+    def group(self, name: str) -> "Group":
         """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
         use ``consumer(group=...)`` or ``queue``.
         """
@@ -1109,7 +1120,7 @@ class Client(Coordinator):
         again = partial(self.group, name)
         return self._background.register(Group(made, self._background), again)
 
-    def list_groups(self) -> "dict[str, lazy.Kind]":
+    def list_groups(self) -> "dict[str, Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         return self._background.run(self._client.list_groups())
 
@@ -1122,7 +1133,7 @@ class Client(Coordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> "list[lazy.ConsumedBatch]":
+    ) -> "list[ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog.client.blocking.topic_log import TopicLog
 from quorumlog.client.defaults import DEFAULT_TTL_S
@@ -21,6 +20,8 @@ from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.consumer import Consumer
+    from quorumlog.client.blocking.queue import Queue
     from quorumlog.client.consuming.consumed import RecordCodec
 
 
@@ -48,8 +49,8 @@ class TopicEventStore(EventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: SnapshotStore,
-        queue: "Callable[..., lazy.Queue[Event]]",
-        consumer: "Callable[..., lazy.Consumer[Event]]",
+        queue: "Callable[..., Queue[Event]]",
+        consumer: "Callable[..., Consumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -66,7 +67,7 @@ class TopicEventStore(EventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.Queue[Event]":
+    ) -> "Queue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         Choose it to share the events among several workers. If the order across streams matters,
@@ -93,7 +94,7 @@ class TopicEventStore(EventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.Consumer[Event]":
+    ) -> "Consumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at

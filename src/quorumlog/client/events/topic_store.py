@@ -7,9 +7,8 @@ methods into those of ``TopicEventStore``.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime import checks
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_TTL_S
@@ -23,6 +22,10 @@ from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS
 from quorumlog.types import Start
 
+if TYPE_CHECKING:
+    from quorumlog.client.consuming.consumer import AsyncConsumer
+    from quorumlog.client.groups.queue import AsyncQueue
+
 
 class AsyncTopicEventStore(AsyncEventStore):
     """The event store that ``AsyncClient.event_store`` returns. To the methods of
@@ -35,8 +38,8 @@ class AsyncTopicEventStore(AsyncEventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: AsyncSnapshotStore,
-        queue: "Callable[..., lazy.AsyncQueue[Event]]",
-        consumer: "Callable[..., lazy.AsyncConsumer[Event]]",
+        queue: "Callable[..., AsyncQueue[Event]]",
+        consumer: "Callable[..., AsyncConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -53,7 +56,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.AsyncQueue[Event]":
+    ) -> "AsyncQueue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         Choose it to share the events among several workers. If the order across streams matters,
@@ -80,7 +83,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         follow: bool = True,
         auto_commit_s: float | Literal["default"] | None = "default",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "lazy.AsyncConsumer[Event]":
+    ) -> "AsyncConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         Prefer it to ``subscribe`` if the cluster should store the position. For several workers at

@@ -2,12 +2,16 @@
 
 from abc import abstractmethod
 from functools import partial
+from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.affinity import check_running
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.locking import Locks
 from quorumlog.coordination.coordinator import AsyncCoordinator
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.blocking.table import Table
+    from quorumlog.coordination.models import V
 
 
 class Coordinator(Locks):
@@ -19,7 +23,7 @@ class Coordinator(Locks):
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
-    def table(self, name: str, *, codec: "Codec[lazy.V] | None" = None) -> "lazy.Table[lazy.V]":
+    def table(self, name: str, *, codec: "Codec[V] | None" = None) -> "Table[V]":
         """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:

@@ -2,11 +2,14 @@
 
 from abc import ABC, abstractmethod
 from functools import partial
+from typing import TYPE_CHECKING
 
-from quorumlog._base import lazy
 from quorumlog._base.runtime.affinity import check_running
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.blocking.locks import Election, Lock
 
 
 class Locks(ABC):
@@ -27,7 +30,7 @@ class Locks(ABC):
         timeout_s: float | None = None,
         shared: bool = False,
         value: str = "",
-    ) -> "lazy.Lock":
+    ) -> "Lock":
         """Return a lock, for ``with``. Waiters get it in the order of their arrival.
 
         Args:
@@ -55,7 +58,7 @@ class Locks(ABC):
         ttl_s: float = DEFAULT_TTL_S,
         timeout_s: float | None = None,
         value: str = "",
-    ) -> "lazy.Lock":
+    ) -> "Lock":
         """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
         check_running("this client")
         made = self._async_locks().semaphore(
@@ -68,7 +71,7 @@ class Locks(ABC):
         )
         return self._background.register(Lock(made, self._background), again)
 
-    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "lazy.Election":
+    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "Election":
         """Return an election.
 
         Args:
