@@ -407,7 +407,7 @@ class LogService:
     ) -> quorumlog_pb2.AppendKeyedResponse:
         keyed, kind = self._keyed(request), quorumlog_pb2.AppendKeyedResponse
         append = partial(self._append_alone, keyed, request)
-        response = await in_its_epoch(self._broker, keyed.led, request, kind, append)
+        response = await in_its_epoch(keyed.led, request, kind, append)
         response.has_stream = True  # tells the client that it can use AppendKeyedStream
         return response
 
@@ -420,7 +420,7 @@ class LogService:
             )
         keyed, kind = self._keyed(request), quorumlog_pb2.AppendKeyedGroupResponse
         append = partial(self._append_group, keyed, request)
-        response = await in_its_epoch(self._broker, keyed.led, request, kind, append)
+        response = await in_its_epoch(keyed.led, request, kind, append)
         response.has_stream = True
         return response
 

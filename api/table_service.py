@@ -55,7 +55,6 @@ from quorumlog.protocol.names import (
     group_of_table,
     topic_of_table,
 )
-from quorumlog.protocol.releases import EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
 from quorumlog.server.access.call_rules import rule_of
@@ -69,7 +68,6 @@ from quorumlog.server.broker.limits import Limits
 from quorumlog.server.broker.response_memory import Hold
 from quorumlog.server.broker.roles.reads import ReadBroker
 from quorumlog.server.broker.tables import NodeTables
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
 from quorumlog.server.partition.values import Fetch
 
 if TYPE_CHECKING:
@@ -249,7 +247,6 @@ class TableService:
         for command in request.commands[:]:
             for part in command.transaction.parts[:]:
                 self._check_sizes(part)
-                self._check_level(part)
             if not (request.direct or command.request_id or command.renew or command.await_parts):
                 # This node may have to send the command again, and the id lets the leader see that.
                 command.request_id = uuid.uuid4().bytes
@@ -292,7 +289,7 @@ class TableService:
         if not request.HasField("attempt"):
             return await write(None)
         led = self._broker.led(topic_of_table(request.table), 0, TopicId(request.topic_id))
-        return await in_its_epoch(self._broker, led, request, pb.WriteResponse, write)
+        return await in_its_epoch(led, request, pb.WriteResponse, write)
 
     def _result(self, outcome: "Outcome") -> pb.Result:
         if not isinstance(outcome, QuorumlogError):
@@ -307,14 +304,6 @@ class TableService:
             return
         for record in part.records:
             self._limits.check_record_size(content_size(record.key, record.value, record.headers))
-
-    def _check_level(self, part: pb.Part) -> None:
-        """A node of release 0.2 would deliver the records without their event times."""
-        metadata = self._broker.metadata
-        # A node that does not know the topic yet may not know the level either.
-        is_too_low = not metadata.has_level(LEVEL_0_3) and metadata.has_topic(part.topic)
-        if is_too_low and any(record.HasField("event_time_ms") for record in part.records):
-            raise too_low(metadata.level, EVENT_TIME_IN_TRANSACTION, LEVEL_0_3)
 
     async def Receive(self, request: pb.ReceiveRequest, caller: Caller) -> pb.ReceiveResponse:
         return await self._serve(
@@ -366,9 +355,6 @@ class TableService:
             raise InvalidArgument("direct must be set, because the leader has to know the caller")
 
         async def create(server: "TableServer", _: object) -> pb.SharedGroupResponse:
-            metadata = self._broker.metadata
-            if not metadata.has_level(LEVEL_0_4):
-                raise too_low(metadata.level, "a group in the shared table", LEVEL_0_4)
             await self._tables.shared(server).create(group, owner)
             return pb.SharedGroupResponse()
 
@@ -486,19 +472,9 @@ class TableService:
 
     async def prepare_deletion(self, table: str, topic_id: TopicId) -> None:
         """Seal the table if it can be deleted without harm, and raise UnsafeChange otherwise.
-        ``TopicGuard`` calls this before it deletes a table. Below feature level 0.3, this only
-        checks that the table has no undelivered parts."""
-        from quorumlog.server.broker.table_deletion import pending_parts, refusal
-
-        if self._broker.metadata.has_level(LEVEL_0_3):
-            sealing = pb.SealRequest(table=table, topic_id=topic_id)
-            await self._serve("Seal", sealing, self._seal, doubt=Doubt())
-            return
-        # A leader of release 0.2 would write after a seal. It can only tell what is pending now.
-        command = pb.Command(await_parts=limits.ALL_TRANSACTIONS)
-        asking = pb.WriteRequest(table=table, topic_id=topic_id, commands=[command])
-        if (await self._serve("Write", asking, self._write)).results[0].has_pending_parts:
-            raise refusal(table, pending_parts("their targets"))
+        ``TopicGuard`` calls this before it deletes a table."""
+        sealing = pb.SealRequest(table=table, topic_id=topic_id)
+        await self._serve("Seal", sealing, self._seal, doubt=Doubt())
 
     async def run(self) -> None:
         """Run the tables of this node until this is cancelled."""

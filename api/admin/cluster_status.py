@@ -17,7 +17,6 @@ from quorumlog.replication.host import REOPENING
 from quorumlog.replication.readiness import Backlog
 from quorumlog.server.broker.roles.cluster import MetadataBroker
 from quorumlog.server.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.status.redundancy import one_replica_warning, two_replicas_warning
@@ -236,9 +235,8 @@ class ReplicationSummary:
             )
 
     def _one_replica(self) -> Iterator[quorumlog_pb2.Problem]:
-        """Below level 0.3, no pin tells that an operator has chosen the one replica."""
         nodes = count_active(self._metadata.nodes())
-        if nodes < DEFAULT_REPLICAS or not self._metadata.has_level(LEVEL_0_3):
+        if nodes < DEFAULT_REPLICAS:
             return
         for topic in self._metadata.topics():
             if warning := one_replica_warning(topic, nodes):

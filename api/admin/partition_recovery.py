@@ -4,7 +4,6 @@ from typing import Final
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.releases import release_of
 from quorumlog.replication.catch_up.generations import Loss
 from quorumlog.server.admin.partition_recovery import PartitionRecovery
 from quorumlog.server.admin.recovery_plan import Step
@@ -15,9 +14,6 @@ from quorumlog.types import PAGE_BYTES
 
 MAX_CONFIRMED: Final = 200
 """Partitions in one request, so that it fits into the audit log."""
-
-_RECORDS_LOSSES: Final = (0, 6)
-"""From this release on, the chosen node records the lost offsets."""
 
 
 async def recover_partitions(
@@ -68,11 +64,7 @@ def _message(metadata: MetadataState, step: Step) -> pb.PartitionRecovery:
         loss = step.generation.loss
         message.node = argument_for(metadata, step.node)
         message.loss = loss.name.lower()
-        if loss is not Loss.NOTHING and not step.topic.config.table:
-            node = metadata.node(step.node)
-            message.records_loss = node is not None and release_of(node.version) >= _RECORDS_LOSSES
-    if step.removes_retention_records:
-        message.removed_retention_records = step.topic.config.retention_records
+        message.records_loss = loss is not Loss.NOTHING and not step.topic.config.table
     if step.copy is not None:
         message.end_offset = step.copy.end_offset
         message.last_write_ms = step.copy.last_write_ms

@@ -23,7 +23,6 @@ from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.methods import Method
 from quorumlog.errors import Overloaded
-from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.server.access.callers import RELAYED_FOR, NodeTokens
 from quorumlog.server.broker.response_memory import (
@@ -35,9 +34,6 @@ from quorumlog.server.broker.response_memory import (
 )
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import NodeId
-
-_FIRST_RELEASE: Final = (0, 6)
-"""An older target would not apply the quotas of the client's reads and connections."""
 
 MAX_CALLS: Final = 4096
 CLIENT_CALLS: Final = 1024
@@ -133,11 +129,8 @@ class GrpcRelay:
     def _channel(self, target: str) -> Any:
         if self._is_closed:
             raise _not_relayed(target, "this node is shutting down")
-        versions = [node.version for node in self._metadata.nodes() if node.address == target]
-        if not versions:
+        if all(node.address != target for node in self._metadata.nodes()):
             raise _not_relayed(target, "no member of this cluster has that address")
-        if max(map(release_of, versions)) < _FIRST_RELEASE:
-            raise _not_relayed(target, "that node needs release 0.6 or later")
         if target not in self._channels:
             self._channels[target] = NodeChannel(target, RELAY_OPTIONS, self._certificates)
         return self._channels[target].current()

@@ -11,15 +11,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from quorumlog.errors import NotLeader
-from quorumlog.protocol.leader_epochs import RELEASE, Admission
-from quorumlog.server.broker.roles.cluster import MetadataBroker
+from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.server.partition.leader import LedPartition
 
 R = TypeVar("R")
 
 
 async def in_its_epoch(
-    broker: MetadataBroker,
     led: LedPartition,
     request: Any,
     response_type: Callable[[], R],
@@ -48,9 +46,6 @@ async def in_its_epoch(
     # that it knew before as `since`: the records of that attempt cannot have a lower offset.
     since = attempt.since if attempt.HasField("since") else None
     admission = Admission(epochs, term, epochs.ends, since)
-    # The client relies on the end of an epoch only if this is set.
-    # A node of an earlier release could become the leader, and accept a stale attempt.
-    is_enforced = broker.known_metadata.every_node_runs(RELEASE)
     try:
         response = response_type() if is_stale else await write(admission)
     except NotLeader:
@@ -63,6 +58,6 @@ async def in_its_epoch(
     epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
     epoch.number = number
     epoch.end = end
-    epoch.is_enforced = is_enforced
+    epoch.is_enforced = True  # clients of release 0.8 rely on the end of an epoch only with this
     epoch.is_stale = is_stale
     return response

@@ -1,9 +1,9 @@
 """The messages by which replicas catch up, in addition to those of the Raft core.
 
 One byte for the type, then the fields, little-endian. The types start at 64; lower ones are those
-of the core (:mod:`quorumlog.replication.wire`). Messages 68 and 69 belong to no term, and any two
-replicas may exchange them. They serve only repairs with nodes before release 0.8. Types from 70 on
-are in :mod:`.clean_points`, and 80 and 81 in :mod:`quorumlog.replication.repair.messages`.
+of the core (:mod:`quorumlog.replication.wire`). Types 68 and 69 are retired, and are ignored.
+Types from 70 on are in :mod:`.clean_points`, and 80 and 81 in
+:mod:`quorumlog.replication.repair.messages`.
 
 ====  ============  =============================================================================
 type  message       fields
@@ -12,8 +12,6 @@ type  message       fields
 65    ChunkAnswer   term u64, index u64, size_bytes u32, crc u32, byte_position u32
 66    EndQuestion   term u64, nonce u64
 67    EndAnswer     term u64, nonce u64, last_index u64
-68    BatchQuestion nonce u64, first_index u64, through_index u64
-69    BatchAnswer   nonce u64, then batches as in the log
 ====  ============  =============================================================================
 """
 
@@ -33,16 +31,13 @@ _STATE_CHUNK: Final = 64
 _CHUNK_ANSWER: Final = 65
 _END_QUESTION: Final = 66
 _END_ANSWER: Final = 67
-_BATCH_QUESTION: Final = 68
-_BATCH_ANSWER: Final = 69
+_RETIRED: Final = (68, 69)
 COPY_QUESTION: Final = 80
 COPY_ANSWER: Final = 81
 
 _CHUNK_FIELDS = struct.Struct("<BQQIII")
 _QUESTION_FIELDS = struct.Struct("<BQQ")
 _ANSWER_FIELDS = struct.Struct("<BQQQ")
-_BATCH_QUESTION_FIELDS = struct.Struct("<BQQQ")
-_BATCH_ANSWER_HEAD = struct.Struct("<BQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,63 +87,12 @@ class EndAnswer:
     last_index: Index
 
 
-@dataclass(frozen=True, slots=True)
-class BatchQuestion:
-    """Asks another replica for committed batches from ``first_index`` through ``through_index``.
-    The answer has the same ``nonce``."""
-
-    nonce: int
-    first_index: Index
-    through_index: Index
-
-
-@dataclass(frozen=True, slots=True)
-class BatchAnswer:
-    """Some of the requested batches, without gaps, from the first one on. Empty if the replica does
-    not have them, or does not know whether they are committed."""
-
-    nonce: int
-    batches: Buffer
-
-
 CatchUpMessage = StateChunk | ChunkAnswer | EndQuestion | EndAnswer
-RepairMessage = BatchQuestion | BatchAnswer
-
-
-def encode_repair_message(message: RepairMessage) -> bytes:
-    match message:
-        case BatchQuestion(nonce, first_index, through_index):
-            return _BATCH_QUESTION_FIELDS.pack(_BATCH_QUESTION, nonce, first_index, through_index)
-        case BatchAnswer(nonce, batches):
-            return _BATCH_ANSWER_HEAD.pack(_BATCH_ANSWER, nonce) + bytes(batches)
-
-
-def decode_repair_message(payload: Buffer) -> RepairMessage:
-    """Decode a repair message. Its batches are a view of ``payload``, and are not checked.
-
-    Raises:
-        ProtocolError: :func:`encode_repair_message` does not produce this.
-    """
-    view = memoryview(payload).toreadonly()
-    try:
-        if payload[0] == _BATCH_QUESTION:
-            _, nonce, first_index, through_index = _BATCH_QUESTION_FIELDS.unpack(view)
-            if not 0 < first_index <= through_index:
-                raise ProtocolError(
-                    f"batches {first_index} to {through_index} are not a valid range"
-                )
-            return BatchQuestion(nonce, Index(first_index), Index(through_index))
-        _, nonce = _BATCH_ANSWER_HEAD.unpack_from(view)
-    except struct.error as error:
-        raise ProtocolError(
-            f"a message of type {payload[0]} has the wrong size: {error}"
-        ) from error
-    return BatchAnswer(nonce, view[_BATCH_ANSWER_HEAD.size :])
 
 
 def is_repair_message(payload: Buffer) -> bool:
     """Whether ``payload`` belongs to a repair, in the way of this release or of an earlier one."""
-    kinds = (_BATCH_QUESTION, _BATCH_ANSWER, COPY_QUESTION, COPY_ANSWER)
+    kinds = (*_RETIRED, COPY_QUESTION, COPY_ANSWER)
     return len(payload) > 0 and payload[0] in kinds
 
 

@@ -56,8 +56,6 @@ class Journal:
     """The journal of one host. Called in its event loop.
 
     Attributes:
-        is_allowed: whether a journal may be created. Release 0.3 would ignore it, so a node of a
-            cluster waits for the feature level 0.4.
         is_due: :meth:`take` has to be called, even without further groups.
     """
 
@@ -77,7 +75,6 @@ class Journal:
         see :class:`Checkpointer`."""
         self.is_due = False
         self.counts = JournalCounts()
-        self.is_allowed: Callable[[], bool] = lambda: True
         self.preallocator = Preallocator(executor)
         self._files = files
         self._clock = clock
@@ -227,7 +224,7 @@ class Journal:
         if is_usable and files.log is not None and files.is_ready:
             if files.size_bytes < files.limit_bytes:
                 return self._write_waiting(files.log, now_s)
-        elif is_usable and self.is_allowed():
+        elif is_usable:
             self._checkpointer.note_write(now_s)
             if files.log is None:
                 self._first_offsets = {}

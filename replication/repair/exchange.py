@@ -11,30 +11,21 @@ from typing import Final
 from quorumlog._base.ports import Disk
 from quorumlog._base.runtime.disk_reads import DiskReads
 from quorumlog._base.runtime.logger import get_logger
-from quorumlog._base.runtime.scheduler import Work, defer
+from quorumlog._base.runtime.scheduler import Work
 from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.errors import ProtocolError, QuorumlogError, StorageError
-from quorumlog.log.format.batch import decode_batches, join_batches, size_of
 from quorumlog.log.holes.patcher import Changing
-from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
-from quorumlog.replication.catch_up.messages import (
-    BatchAnswer,
-    BatchQuestion,
-    decode_repair_message,
-    encode_repair_message,
-)
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.repair.answering import check_batches, read_answer, read_quarantined
 from quorumlog.replication.repair.messages import (
     CopyAnswer,
     CopyQuestion,
-    Match,
     decode_copy_message,
     is_copy_message,
 )
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
-from quorumlog.types import Index, NodeId, RaftGroupId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_ANSWERS: Final = 16
 """Answers that a node prepares at the same time. It ignores further questions."""
@@ -66,7 +57,7 @@ class Exchange:
         self._pacer = pacer
         self._rng = rng
         self._send = send
-        self._asked: dict[tuple[NodeId, int], asyncio.Future[CopyAnswer | BatchAnswer]] = {}
+        self._asked: dict[tuple[NodeId, int], asyncio.Future[CopyAnswer]] = {}
         self._answers = Tasks()
         self._answering = 0
 
@@ -74,13 +65,14 @@ class Exchange:
         await self._answers.close()
 
     def receive(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
+        if not is_copy_message(payload):
+            return  # release 0.8 repeats an unanswered question in the form of earlier releases
         try:
-            is_copy = is_copy_message(payload)
-            message = decode_copy_message(payload) if is_copy else decode_repair_message(payload)
+            message = decode_copy_message(payload)
         except ProtocolError as error:
             _log.warning("peer_message_refused", group=group, peer=sender, error=str(error))
             return
-        if isinstance(message, CopyAnswer | BatchAnswer):
+        if isinstance(message, CopyAnswer):
             asked = self._asked.get((sender, message.nonce))
             if asked is not None and not asked.done():
                 asked.set_result(message)
@@ -95,36 +87,9 @@ class Exchange:
     ) -> CopyAnswer | None:
         """The answer of ``peer``, or None if there is none in time."""
         nonce = self._rng.getrandbits(64)
-        encoded = replace(question, nonce=nonce).encode()
-        answer = await self._call(peer, group, nonce, encoded, timeout_s)
-        return answer if isinstance(answer, CopyAnswer) else None
-
-    async def ask_older(
-        self, peer: NodeId, group: RaftGroupId, question: CopyQuestion, timeout_s: float
-    ) -> CopyAnswer | None:
-        """The same for a peer that may run a release before 0.8. None also if it sends no batch,
-        because it withholds those that it does not know to be committed."""
-        nonce = self._rng.getrandbits(64)
-        older = BatchQuestion(nonce, Index(question.first_index), Index(question.through_index))
-        answer = await self._call(peer, group, nonce, encode_repair_message(older), timeout_s)
-        with suppress(ProtocolError):
-            if answer is not None and (batches := decode_batches(answer.batches)):
-                commit_index = batches[-1].header.last_index
-                return CopyAnswer(
-                    nonce,
-                    Match.UNKNOWN,
-                    commit_index,
-                    checked_through=0 if question.max_bytes else commit_index,
-                    batches=answer.batches,
-                )
-        return None
-
-    async def _call(
-        self, peer: NodeId, group: RaftGroupId, nonce: int, question: bytes, timeout_s: float
-    ) -> CopyAnswer | BatchAnswer | None:
         asked = self._asked[peer, nonce] = asyncio.get_running_loop().create_future()
         try:
-            self._send(peer, group, question)
+            self._send(peer, group, replace(question, nonce=nonce).encode())
             await asyncio.wait([asked], timeout=timeout_s)
             return asked.result() if asked.done() else None
         finally:
@@ -132,17 +97,12 @@ class Exchange:
 
     # -- answering -----------------------------------------------------------------------------
 
-    async def _answer(
-        self, sender: NodeId, group: RaftGroupId, question: CopyQuestion | BatchQuestion
-    ) -> None:
+    async def _answer(self, sender: NodeId, group: RaftGroupId, question: CopyQuestion) -> None:
         try:
             replica = self._replicas.get(group)
             if replica is None or not replica.takes_part:
                 return
-            if isinstance(question, BatchQuestion):
-                answer = await self._answer_older(replica, question)
-                self._send(sender, group, encode_repair_message(answer))
-            elif (copy := await self._read(replica, question)) is not None:
+            if (copy := await self._read(replica, question)) is not None:
                 # A reader waits for it. So it is not delayed, but delays the node's catch-ups.
                 self._pacer.reserve(len(copy.batches))
                 self._send(sender, group, copy.encode())
@@ -185,23 +145,6 @@ class Exchange:
                 return await self._reads.in_thread(read, Work.CATCH_UP)
             await asyncio.sleep(_PAUSE_S)
         return await self._reads.in_thread(read, Work.CATCH_UP)
-
-    async def _answer_older(self, replica: Replica, question: BatchQuestion) -> BatchAnswer:
-        """A node before 0.8 copies a whole segment, and takes only committed batches."""
-        await asyncio.sleep(self._pacer.reserve(MAX_READ_BYTES))
-        await defer(Work.CATCH_UP)
-        last_index = min(replica.core.commit_index, question.through_index)
-        if not replica.log.start_index <= question.first_index <= last_index:
-            return BatchAnswer(question.nonce, b"")
-        try:
-            read = partial(replica.log.committed_slice, question.first_index, MAX_READ_BYTES)
-            batches = await replica.reads.run(read, Work.CATCH_UP)
-        except QuorumlogError:
-            return BatchAnswer(question.nonce, b"")
-        # A batch is always read as a whole, even if it is larger. Then the next reads wait longer.
-        self._pacer.reserve(max(0, size_of(batches) - MAX_READ_BYTES))
-        wanted = [batch for batch in batches if batch.header.last_index <= last_index]
-        return BatchAnswer(question.nonce, join_batches(wanted))
 
 
 def purged_to_of(replica: Replica) -> int:

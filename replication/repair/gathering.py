@@ -87,8 +87,6 @@ class Gatherer:
         self._patience = patience
         self._cleaned_to = cleaned_to
         self.silent: list[NodeId] = []
-        self._older: list[NodeId] = []
-        """The peers that answer only as releases before 0.8 do."""
 
     async def fill(self, filling: Filling, anchor: Anchor) -> Gathered:
         """Add copies to ``filling`` up to its end or the limit, and skip what nobody has."""
@@ -125,22 +123,13 @@ class Gatherer:
     async def _answers(
         self, question: CopyQuestion
     ) -> AsyncGenerator[tuple[NodeId, CopyAnswer], None]:
-        """Ask one peer after the other. Those that are known to be up come first. The silent ones
-        are then asked in the way of earlier releases."""
+        """Ask one peer after the other. Those that are known to be up come first."""
         host, group, exchange = self._around.host, self._replica.group, self._around.exchange
-        known = {*self.silent, *self._older}
-        peers = [peer for peer in host.peers_of(self._replica) if peer not in known]
+        peers = [peer for peer in host.peers_of(self._replica) if peer not in self.silent]
         for peer in sorted(peers, key=lambda peer: not host.has_contact(peer)):
             if answer := await exchange.ask(peer, group, question, self._timeout_s(peer, question)):
                 yield peer, answer
             else:
-                self._older.append(peer)
-        for peer in list(self._older):
-            timeout_s = self._timeout_s(peer, question)
-            if answer := await exchange.ask_older(peer, group, question, timeout_s):
-                yield peer, answer
-            else:
-                self._older.remove(peer)
                 self.silent.append(peer)
 
     async def _next_batches(

@@ -3,9 +3,6 @@
 One byte for the type, then the fields in the order of their classes, each u64 and little-endian.
 The answer ends with the batches, as in the log but not encrypted. The messages belong to no term,
 so any two replicas of a group may exchange them, with or without a leader.
-
-Releases before 0.8 ignore them. They ask and answer with the messages 68 and 69
-(:mod:`quorumlog.replication.catch_up.messages`), which carry only committed batches.
 """
 
 import struct

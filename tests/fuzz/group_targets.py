@@ -154,6 +154,7 @@ def _partition_states() -> list[bytes]:
         PartitionState(WHOLE_LOG, 0, b"producers", _CLIENT_STATE, _COMPACTION, _STAGED).encode(),
         PartitionState(WHOLE_LOG, 0, b"producers", catalog=CATALOG).encode(),
         PartitionState(WHOLE_LOG, 0, b"producers", transactions=b"transactions").encode(),
+        b"QLN\x01" + bytes(24) + b"producers",
         b"QLT\x01",
     ]
 
@@ -174,7 +175,8 @@ def _start_commands() -> list[bytes]:
     commands = [command, with_client_state, with_compaction, with_catalog]
     commands += [replace(each, producers=producers) for each in (command, with_catalog)]
     commands.append(replace(command, transactions=_transaction_states()[0]))
-    return [each.encode() for each in commands]
+    earlier = [b"QLS\x01" + bytes(24), b"QLS\x02" + bytes(24) + _CLIENT_STATE.encode()]
+    return [*earlier, *(each.encode() for each in commands)]
 
 
 def _client_state_commands() -> list[bytes]:

@@ -34,7 +34,7 @@ def _columns(batch: Batch) -> list[list[object]]:
 def _check_batch(data: bytes) -> None:
     """A batch that keeps its body is accepted, refused and read as one that is translated."""
     try:
-        plain = _stored(data, incoming.PLAIN)
+        plain = _stored(data, incoming.Form(keeps_body=False, method=0))
     except QuorumlogError as expected:
         try:
             _stored(data, incoming.AS_SENT)
@@ -52,7 +52,9 @@ def _check_batch(data: bytes) -> None:
         for batch in (plain, kept):
             fetched, end = _fetched(batch)
             expect(end == count, "consumers get all offsets")
-            again = finished(incoming.draft_of(fetched, Limits(), incoming.PLAIN))
+            again = finished(
+                incoming.draft_of(fetched, Limits(), incoming.Form(keeps_body=False, method=0))
+            )
             expect(again.record_count == count, "consumers get all records")
     except QuorumlogError as error:
         raise WrongResult(f"an accepted batch is valid, but: {error}") from error

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 from contextlib import ExitStack
 
 import pytest
@@ -10,6 +11,7 @@ import quorumlog
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client
+from quorumlog.cli.main import run
 from quorumlog.protocol.releases import level_text
 from quorumlog.server.metadata.proposer import MetadataProposer
 from support.scrapes import node_in
@@ -71,9 +73,19 @@ async def test_a_migration_that_ends_after_the_mark_is_completed_by_the_next_sta
         assert node.broker.metadata.level == (0, 6)
 
 
+def test_a_repair_marks_the_directory_that_it_changes(tmp_path):
+    extract_data("0.3", tmp_path)
+    node = tmp_path / "node"
+    assert run(["log", "repair", str(node), "--yes"]) == 0
+    assert mark_of(node) == [0, 3]
+    shutil.rmtree(node / "groups" / "1")
+    run(["log", "repair", str(node), "--yes"])
+    assert mark_of(node) == [0, 6]
+
+
 def test_only_a_program_that_may_write_migrates_a_shared_directory(tmp_path):
     extract_data("0.3", tmp_path)
-    shared = tmp_path / "shared"
+    (shared,) = tmp_path.rglob("shared")
     before = files_in(shared)
     with quorumlog.connect(f"file:{shared}?mode=ro") as client:
         orders = values(client, "orders")
@@ -218,10 +230,11 @@ def test_an_older_node_can_neither_return_nor_join(nodes):
     start([a, b, c])
     with Client(a.listen) as client:
         client.create_topic("t", replicas=3)
+    late.start(environment_of(RELEASE_0_7))
+    wait_for_output(late, WAY_OUT)
     c.kill()
-    for node in (c, late):
-        node.start(environment_of(RELEASE_0_7))
-    for node in (a, c, late):
+    c.start(environment_of(RELEASE_0_7))
+    for node in (a, c):
         wait_for_output(node, WAY_OUT)
     send(a, b"not for the older node")
     assert not any(b"not for the older" in each for each in files_in(c.data).values())

@@ -1,7 +1,6 @@
 """What this release adds to the logs of partitions and tables has a feature level, or needs none.
 
-The commands of the metadata have their own table, in ``metadata/levels.py``. Those of
-earlier levels must keep their effects.
+The same holds for the commands of the metadata. Those of earlier levels must keep their effects.
 """
 
 import os
@@ -18,20 +17,19 @@ import pytest
 import quorumlog
 from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.replication.catch_up.resync import ResyncMarker, read_marker, write_marker
+from quorumlog.server.metadata import snapshot
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.levels import (
-    LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
-    LEVEL_0_6,
     LEVELS,
-    check_level,
+    OLDEST,
+    UNRAISED,
     raise_command,
 )
 from quorumlog.server.metadata.state import MetadataState
 from upgrade import stored_formats
 from upgrade.release import (
-    DOWNGRADES,
     RELEASE_0_2,
     RELEASE_0_3,
     RELEASE_0_4,
@@ -40,6 +38,7 @@ from upgrade.release import (
     RELEASE_0_7,
     RELEASE_0_8,
     RELEASES,
+    environment_of,
     source_of,
 )
 
@@ -105,6 +104,13 @@ for index, command in enumerate(pickle.load(sys.stdin.buffer), 1):
 pickle.dump(found, sys.stdout.buffer)
 """
 
+FIELDS = """
+from quorumlog.server.metadata._pb.metadata_pb2 import DESCRIPTOR
+
+for message in DESCRIPTOR.message_types_by_name.values():
+    print(message.name, [(field.name, field.number) for field in message.fields])
+"""
+
 READ_MARKER = """
 import dataclasses, pickle, sys
 from quorumlog.replication.catch_up.resync import read_marker
@@ -115,7 +121,7 @@ pickle.dump(dataclasses.astuple(read_marker(SystemDisk(), sys.argv[1])), sys.std
 
 
 def run_release(commit, *arguments, stdin=b""):
-    environment = os.environ | {"PYTHONPATH": str(source_of(commit))}
+    environment = os.environ | environment_of(commit)
     return subprocess.check_output([sys.executable, *arguments], env=environment, input=stdin)
 
 
@@ -177,13 +183,18 @@ def test_release_0_7_ignores_the_former_end_in_a_resync_marker(tmp_path, reason)
     assert pickle.loads(answer) == (5000, 1, marker.reason, 0)
 
 
+def test_no_command_of_the_metadata_has_a_field_that_the_last_release_lacks():
+    """Its nodes would stop at such a field, so that needs a new feature level."""
+    assert run_release(RELEASE_0_8, "-c", FIELDS) == run_release(None, "-c", FIELDS)
+
+
 def random_command(rng, state):
     nodes = rng.sample("abcdefg", rng.randint(1, 5))
     name = rng.choice(["t", "u", "quorumlog-locks", "t.dead"])
     group = rng.randrange(max(1, state.next_group - 8), state.next_group + 1)
     partition = state.group(group)
     config = rng.choice([{}, {}, {"table": True}, {"cleanup": "compact"}, {"key_index": True}])
-    if state.has_level(LEVEL_0_6):
+    if state.has_level(OLDEST):
         config |= rng.choice([{}, {"loss_guard": True}, {"loss_guard": False}])
     topic = {"name": name, "config": config, "candidates": nodes}
     topic |= {"partitions": rng.randrange(3), "replicas": rng.randrange(4)}
@@ -251,16 +262,20 @@ def commands_of_level_0_4(rng, topic):
     }
 
 
-@pytest.mark.parametrize("release", DOWNGRADES, ids=str)
+@pytest.mark.parametrize("release", sorted(RELEASES)[1:], ids=str)
 def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(release):
     level = max(each for each in LEVELS if each <= release)
     rng, state, commands, found = Random(1), MetadataState(), [], []
     for index in range(1, 2000):
-        is_raised_now = index == 200 and level > LEVEL_0_2
+        is_raised_now = index == 200 and level > UNRAISED
         command = raise_command(level) if is_raised_now else random_command(rng, state)
-        check_level(command, level)
         commands.append(command.SerializeToString())
         found.append((state.apply(commands[-1], index).error, state.snapshot()))
     assert sum(not error for error, _ in found) > 500
     answer = run_release(RELEASES[release], "-c", APPLY, stdin=pickle.dumps(commands))
-    assert pickle.loads(answer) == found
+    expected = pickle.loads(answer)
+    # Before the first raise, earlier releases write a format without a level.
+    first_equal = 199 if level > UNRAISED else len(found)
+    assert expected[first_equal:] == found[first_equal:]
+    decoded = [(error, snapshot.decode(state)) for error, state in found[:first_equal]]
+    assert [(error, snapshot.decode(state)) for error, state in expected[:first_equal]] == decoded

@@ -10,9 +10,6 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import NotLeader, OutcomeUnknown
 
-RELEASE: Final = (0, 3)
-"""Nodes of earlier releases ignore epochs."""
-
 _MAX_CALLERS: Final = 256
 
 

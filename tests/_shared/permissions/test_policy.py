@@ -252,10 +252,14 @@ def test_rules_and_tokens_have_limits(state, monkeypatch):
             change(state, **fields)
 
 
-def test_a_snapshot_with_permissions_has_a_format_that_older_releases_refuse(state):
+def test_a_snapshot_with_permissions_is_read_also_in_format_6(state):
     change(state, subject_rules={"rules": [{"pattern": "CN=*", "principal": "$1"}]})
     change(state, add_token=token("forever"))
     restored = MetadataState()
     restored.restore(state.snapshot())
     assert (restored.policy, restored.snapshot()) == (state.policy, state.snapshot())
-    assert [json.loads(each.snapshot())["format"] for each in (MetadataState(), state)] == [5, 6]
+    tree = json.loads(state.snapshot()) | {"format": 6}
+    del tree["level"]
+    restored = MetadataState()
+    restored.restore(json.dumps(tree).encode())
+    assert restored.snapshot() == state.snapshot()

@@ -179,13 +179,6 @@ async def test_only_members_get_calls_and_a_refusal_leaves_no_doubt(site):
             other.accept()
 
 
-async def test_an_older_node_gets_no_relayed_call(site, monkeypatch):
-    monkeypatch.setattr(grpc_relay, "_FIRST_RELEASE", (99, 0))
-    async with through(site, await site.login("early")) as connection:
-        with pytest.raises(Unavailable, match="needs release"):
-            await fetch(connection)
-
-
 async def test_a_response_beyond_the_budget_ends_its_call_with_an_open_outcome(site, monkeypatch):
     monkeypatch.setattr("quorumlog.server.broker.response_memory.UNCOUNTED_BYTES", 40_000)
     monkeypatch.setattr(grpc_relay, "STALL_S", 0.01)

@@ -25,10 +25,6 @@ from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.catch_up.messages import (
     COPY_ANSWER,
     COPY_QUESTION,
-    BatchAnswer,
-    BatchQuestion,
-    decode_repair_message,
-    encode_repair_message,
     is_repair_message,
 )
 from quorumlog.replication.catch_up.resync import is_recovering, quarantined_directories
@@ -166,19 +162,6 @@ async def test_a_frozen_peer_delays_a_reader_by_less_than_two_seconds():
     began_s = now()
     await cluster.assert_readable()
     assert 0.3 < now() - began_s < 1
-    await cluster.close()
-
-
-@simulated
-async def test_peers_of_an_earlier_release_supply_committed_batches():
-    cluster, node, others = await cluster_with()
-    for other in others:
-        drop(cluster, other, COPY_QUESTION)
-    places = cluster.record_places(node)
-    cluster.destroy(node, places[3], places[6])
-    began_s = now()
-    await cluster.assert_readable()
-    assert now() - began_s < 2
     await cluster.close()
 
 
@@ -715,14 +698,10 @@ def test_messages_are_decoded_as_they_were_encoded(message):
             decode_copy_message(encoded[:size_bytes])
 
 
-@pytest.mark.parametrize("message", [BatchQuestion(1 << 63, 4, 9), BatchAnswer(7, b"batches")])
-def test_the_messages_of_earlier_releases_are_decoded_as_they_were_encoded(message):
-    encoded = encode_repair_message(message)
-    assert is_repair_message(encoded)
-    assert decode_repair_message(encoded) == message
-    for size_bytes in range(1, 9):
-        with pytest.raises(ProtocolError):
-            decode_repair_message(encoded[:size_bytes])
+@pytest.mark.parametrize("kind", [68, 69])
+def test_the_retired_messages_do_not_reach_a_replica(kind):
+    """Release 0.8 sends one after an unanswered question."""
+    assert is_repair_message(bytes([kind]) + bytes(24))
 
 
 @pytest.mark.parametrize("indexes", [(0, 4, 4), (5, 4, 5), (3, 4, 3)])

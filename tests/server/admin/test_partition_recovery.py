@@ -305,12 +305,7 @@ def test_revisions_and_lock_tokens_of_a_table_do_not_go_back():
     LostMajority().run(scenario)
 
 
-@pytest.mark.parametrize(("level", "kept", "removed"), [((0, 4), -1, 1000), ((0, 6), 1000, 0)])
-def test_no_release_can_apply_retention_records_to_the_skipped_offsets(
-    monkeypatch, level, kept, removed
-):
-    monkeypatch.setattr("sim.node.NEWEST", level)
-
+def test_retention_records_does_not_count_the_skipped_offsets():
     async def scenario(cluster: LostMajority) -> None:
         await lose_the_newest(cluster)
         async with cluster.client() as client:
@@ -321,9 +316,9 @@ def test_no_release_can_apply_retention_records_to_the_skipped_offsets(
         assert cluster.metadata.topic(TOPIC).config.retention_records == 1000
         (step,) = await cluster.recover()
         config = cluster.metadata.topic(TOPIC).config
-        assert (config.retention_records, config.retention_bytes) == (kept, 10**9)
-        assert (step.reuses_offsets, step.removed_retention_records) == (False, removed)
-        assert config.loss_guard == step.sets_loss_guard == (level == (0, 6))
+        assert (config.retention_records, config.retention_bytes) == (1000, 10**9)
+        assert (step.reuses_offsets, step.removed_retention_records) == (False, 0)
+        assert (config.loss_guard, step.sets_loss_guard) == (True, True)
         assert step.records_loss
         await cluster.produce(b"new")
         await asyncio.sleep(5.0)

@@ -388,13 +388,16 @@ SNAPSHOT_4 = (
 SNAPSHOT_5 = SNAPSHOT_4.replace(b'"format":4', b'"format":5').replace(
     b'"1.0","%s"]', b'"1.0","%s","%s",%s]'
 )
+SNAPSHOT_7 = SNAPSHOT_5.replace(b'"format":5', b'"format":7').replace(
+    b'"next_group"', b'"level":"0.2","next_group"'
+)
 
 
-def test_the_bytes_of_a_snapshot_are_those_of_format_5() -> None:
+def test_the_bytes_of_a_snapshot_are_those_of_format_7() -> None:
     state = MetadataState()
     moving = b'["n2"],["n3"],7,5'
     node = (b"draining", b"failed", b"1700000000000")
-    snapshot = SNAPSHOT_5 % (b"3", *node, b'"n0"', b"60", b"700", moving, b'3,["n1"]')
+    snapshot = SNAPSHOT_7 % (b"3", *node, b'"n0"', b"60", b"700", moving, b'3,["n1"]')
     state.restore(snapshot)
     assert (state.free_index, state.settings.replace_failed_after_s) == (3, 60)
     assert state.topic("t").config == TopicConfig("interval", retention_bytes=700)
@@ -411,12 +414,17 @@ def test_the_bytes_of_a_snapshot_are_those_of_format_5() -> None:
         (SNAPSHOT_2 % b"9", b"9"),
         (SNAPSHOT_3 % (b"active", b"", b"9", b"[],[],0,0", b"0,[]"), b"9"),
         (SNAPSHOT_4 % (b"0", b"active", b"", b"0", b"9", b"[],[],0,0", b"0,[]"), b"9"),
+        (
+            SNAPSHOT_5
+            % (b"0", b"active", b"present", b"0", b"", b"0", b"9", b"[],[],0,0", b"0,[]"),
+            b"9",
+        ),
     ],
 )
 def test_a_snapshot_of_an_older_format_is_read(older: bytes, retention_bytes: bytes) -> None:
     state = MetadataState()
     state.restore(older)
-    assert state.snapshot() == SNAPSHOT_5 % (
+    assert state.snapshot() == SNAPSHOT_7 % (
         *(b"0", b"active", b"present", b"0", b"", b"0"),
         *(retention_bytes, b"[],[],0,0", b"0,[]"),
     )
@@ -528,27 +536,6 @@ def test_an_invalid_snapshot_is_refused_and_changes_nothing(
     assert machine.state.snapshot() == before
 
 
-def test_every_node_runs_a_release_after_the_last_one_is_upgraded():
-    state = MetadataState()
-
-    def run(node, version):
-        message = pb.Node(id=node, name=node, address=f"{node}:7400", version=version)
-        command = pb.Command(register_node=pb.RegisterNode(node=message))
-        state.apply(command.SerializeToString(), state.applied_index + 1)
-
-    for node in NODES:
-        run(node, "0.1.0")
-    assert state.every_node_runs((0, 1))
-    assert not state.every_node_runs((0, 2))
-    run("n1", "0.10.0")
-    run("n2", "1.0.0rc1")
-    assert not state.every_node_runs((0, 2))
-    run("n3", "0.2.0")
-    assert state.every_node_runs((0, 2))
-    run("n3", "a version of one's own")
-    assert not state.every_node_runs((0, 1))
-
-
 def test_a_command_for_a_deleted_topic_does_not_change_the_next_one_of_its_name(
     machine: Machine,
 ) -> None:
@@ -571,14 +558,6 @@ def test_a_command_for_a_deleted_topic_does_not_change_the_next_one_of_its_name(
     newest = machine.state.first_group("t", machine.state.topic_id("t"))
     machine.do(pb.Command(delete_topic=pb.DeleteTopic(name="t", first_group=newest)))
     assert machine.state.topics() == []
-
-
-def test_commands_have_no_first_group_while_a_node_runs_release_0_1(machine: Machine) -> None:
-    machine.do(create("t"))
-    assert machine.state.first_group("t", machine.state.topic_id("t")) > 0
-    old = pb.Node(id="n3", name="N3", address="n3:7400", version="0.1.0")
-    machine.do(pb.Command(register_node=pb.RegisterNode(node=old)))
-    assert machine.state.first_group("t", machine.state.topic_id("t")) == 0
 
 
 def test_settings_unknown_to_release_0_1_are_saved_only_if_they_are_set() -> None:

@@ -21,7 +21,7 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.server.admin import cluster as cluster_admin
 from quorumlog.server.metadata import level_raise, levels
-from quorumlog.server.metadata.levels import LEVEL_0_6
+from quorumlog.server.metadata.levels import OLDEST
 from quorumlog.server.node import identity
 from quorumlog.server.node.joining.peer_port import NodePeerPort
 from quorumlog.server.node.storage import DataDirectory
@@ -34,8 +34,9 @@ NEXT = (0, 7)
 @pytest.fixture
 def next_level(monkeypatch):
     """This release knows one more level, and new clusters still begin below it."""
+    known = (*levels.LEVELS, NEXT)
     for module in (levels, level_raise, cluster_admin):
-        monkeypatch.setattr(module, "LEVELS", (*levels.LEVELS[:5], NEXT))
+        monkeypatch.setattr(module, "LEVELS", known)
     for module in (cluster_admin, identity):
         monkeypatch.setattr(module, "NEWEST", NEXT)
 
@@ -77,7 +78,7 @@ async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that
         async with node_in(tmp_path / "b", join=(first.gossip_address,)) as second:
             await until(lambda: second._broker.known_metadata.nodes())
             assert (format_of(first), format_of(second)) == (2, 2)
-            assert (mark_of(first), mark_of(second)) == (LEVEL_0_6, LEVEL_0_6)
+            assert (mark_of(first), mark_of(second)) == (OLDEST, OLDEST)
 
 
 @pytest.mark.long
@@ -85,7 +86,7 @@ async def test_a_cluster_keeps_its_level_until_it_is_raised(tmp_path, next_level
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         status = await client.cluster_status()
         assert (status.feature_level, status.available_feature_level) == ("0.6", "0.7")
-        assert mark_of(node) == LEVEL_0_6
+        assert mark_of(node) == OLDEST
         assert [await client.raise_feature_level() for _ in range(2)] == ["0.7", "0.7"]
         assert mark_of(node) == NEXT
     async with node_in(tmp_path) as node:
@@ -98,7 +99,7 @@ async def test_a_raise_needs_the_release_on_every_node(tmp_path, next_level, mon
         assert (await client.cluster_status()).available_feature_level == "0.6"
         with pytest.raises(UnsafeChange, match=r"level 0\.7 needs .* a runs 0\.6\.0"):
             await client.raise_feature_level()
-        assert mark_of(node) == LEVEL_0_6
+        assert mark_of(node) == OLDEST
 
 
 @pytest.mark.slow
@@ -109,8 +110,8 @@ async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_pa
         await c.close()
         with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.7, but c does not"):
             await client.raise_feature_level()
-        assert [mark_of(node) for node in (a, b, c)] == [LEVEL_0_6] * 3
-        assert a._broker.metadata.level == LEVEL_0_6
+        assert [mark_of(node) for node in (a, b, c)] == [OLDEST] * 3
+        assert a._broker.metadata.level == OLDEST
         again = replace(c.config, listen=c.address, gossip=c.gossip_address)
         c = await stack.enter_async_context(quorumlog.Node(again))
         await c.wait_ready(60)
@@ -126,7 +127,7 @@ async def test_a_raise_names_a_node_that_is_silent(tmp_path, next_level, monkeyp
         client = await stack.enter_async_context(AsyncClient(a.address))
         with pytest.raises(UnsafeChange, match=r"but [ab] does not \(no response at"):
             await client.raise_feature_level()
-        assert [mark_of(node) for node in (a, b)] == [LEVEL_0_6] * 2
+        assert [mark_of(node) for node in (a, b)] == [OLDEST] * 2
 
 
 async def is_raised(client):

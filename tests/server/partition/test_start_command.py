@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from fuzz.tiering_targets import CATALOG
 from quorumlog.errors import (
     DuplicateSequence,
     InvariantViolation,
@@ -82,11 +83,17 @@ class History:
         return self.add(client_state_draft(command))
 
 
-def test_the_bytes_of_a_command_are_those_of_version_1() -> None:
+def test_commands_of_the_versions_1_to_4_are_read() -> None:
     command = StartCommand(Offset(7), Index(5), 9)
-    encoded = command.encode()
-    assert encoded.hex() == "514c5301" + "070000000000000005000000000000000900000000000000"
+    numbers = bytes.fromhex("070000000000000005000000000000000900000000000000")
+    encoded = b"QLS\x01" + numbers
     assert StartCommand.decode(memoryview(encoded)) == command
+    assert StartCommand.decode(b"QLS\x02" + numbers + EMPTY.encode()) == command
+    compacted = numbers + NOT_COMPACTED.encode()
+    assert StartCommand.decode(b"QLS\x03" + compacted + EMPTY.encode()) == command
+    with_catalog = b"QLS\x04" + compacted + sized(CATALOG.encode()) + EMPTY.encode()
+    assert StartCommand.decode(with_catalog) == replace(command, catalog=CATALOG)
+    assert command.encode().startswith(b"QLS\x05" + compacted)
     wrong = (b"", encoded[:-1], encoded + b"\0", b"QLS\x03" + encoded[4:])
     for each in wrong:
         with pytest.raises(ProtocolError):
@@ -98,7 +105,7 @@ def test_a_command_of_another_release_stops_the_replica() -> None:
         History().add(Draft.of(b"QLS\x03", kind=Kind.COMMAND))
 
 
-def test_the_bytes_of_a_state_are_those_of_version_1_and_the_oldest_format_is_read() -> None:
+def test_the_bytes_of_a_state_are_those_of_version_3_and_the_earlier_formats_are_read() -> None:
     history = History()
     history.produce(3, 0, 2)
     old = history.machine.producers.snapshot()
@@ -106,11 +113,14 @@ def test_the_bytes_of_a_state_are_those_of_version_1_and_the_oldest_format_is_re
     assert history.trim(2, 1) == LogStart(Offset(2), Index(1))
     state = history.machine.snapshot()
     assert state.startswith(
-        bytes.fromhex("514c4e01" + "020000000000000001000000000000000300000000000000")
+        bytes.fromhex("514c4e03" + "020000000000000001000000000000000300000000000000")
     )
     restored = PartitionMachine()
     restored.restore(state)
     assert restored.snapshot() == state
+    numbers, table = state[4:28], history.machine.producers.snapshot()
+    for earlier in (b"QLN\x01" + numbers, b"QLN\x02" + numbers + sized(EMPTY.encode())):
+        assert PartitionState.decode(earlier + table) == PartitionState.decode(state)
     assert restored.log_start == LogStart(Offset(2), Index(1))
     with pytest.raises(ProducerForgotten):
         restored.producers.check(3, 0, 0, 2)
@@ -118,7 +128,7 @@ def test_the_bytes_of_a_state_are_those_of_version_1_and_the_oldest_format_is_re
     restored.restore(old)
     assert restored.log_start == WHOLE_LOG
     assert restored.producers.check(3, 0, 0, 2) == Duplicate(0, 1000)
-    for wrong in (b"", state[:27], b"QLN\x03" + state[4:], state + b"\0"):
+    for wrong in (b"", state[:27], b"QLN\x04" + state[4:], state + b"\0"):
         with pytest.raises(ProtocolError):
             restored.restore(wrong)
     assert PartitionState.decode(restored.snapshot()).producers == old

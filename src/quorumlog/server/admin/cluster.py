@@ -53,8 +53,6 @@ from quorumlog.server.metadata.bucket_access import BucketAccess
 from quorumlog.server.metadata.commands import BARRIER
 from quorumlog.server.metadata.level_raise import available_level
 from quorumlog.server.metadata.levels import (
-    LEVEL_0_2,
-    LEVEL_0_3,
     LEVELS,
     NEWEST,
     OLDEST,
@@ -195,9 +193,7 @@ class ClusterAdmin:
         return min(workers, key=drawbacks)
 
     async def _assign(self, group: RaftGroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
-        message = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
-        if self._broker.metadata.has_level(LEVEL_0_3):
-            message.pin = pin
+        message = metadata_pb2.AssignReplicas(group=group, wanted=wanted, pin=pin)
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 
     async def add_voter(self, name: str) -> tuple[NodeId, ...]:
@@ -432,10 +428,10 @@ class ClusterAdmin:
 
     async def _name_voter(self, node: NodeId) -> None:
         """Record that an operator wants ``node`` to vote. If there are too many voters, the cluster
-        then removes another one. Does nothing while a node runs an older release."""
+        then removes another one."""
         metadata = self._broker.metadata
         before = metadata.settings.named_voters
-        if node in before or not metadata.has_level(LEVEL_0_2):
+        if node in before:
             return
         known = [voter for voter in before if metadata.node(voter) is not None]
         nodes = [*known, node][-MAX_NAMED_VOTERS:]

@@ -15,12 +15,10 @@ from typing import Final
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.protocol.releases import release_of
 from quorumlog.replication.repair.damage import Outlook, covers
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_6
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.status.damage import ByNode, silent_in, without_copy
 from quorumlog.server.status.reports.damage import (
@@ -32,7 +30,6 @@ from quorumlog.server.status.reports.damage import (
 )
 from quorumlog.types import NodeId
 
-_FIRST_RELEASE: Final = (0, 8)
 _MAY_BE_COMMANDS: Final = (Content.COMMANDS, Content.UNKNOWN)
 
 _log = get_logger(__name__)
@@ -79,20 +76,16 @@ class LossAcceptance:
         unasked = dict.fromkeys(silent_in(missing), "its replica does not answer")
         order = []
         for node in partition.holders:
-            known = metadata.node(node)
             if node not in states.reports:
                 unasked[node] = "it does not answer"
             elif states.is_closed(group, node):
                 unasked[node] = f"its replica is closed: {states.reports[node].closed[group]}"
-            elif known is not None and release_of(known.version) < _FIRST_RELEASE:
-                unasked[node] = f"it runs release {known.version}, which does not report damage"
             else:
                 order.append(node)
         view = states.view(group)
         order.sort(key=lambda node: view is None or node != view.leader)
         lost = _distinct(missing)
-        is_guarded = _loses_state(topic, lost) and metadata.has_level(LEVEL_0_6)
-        return LossPlan(topic, partition, damage, lost, unasked, order, is_guarded)
+        return LossPlan(topic, partition, damage, lost, unasked, order, _loses_state(topic, lost))
 
     async def accept(self, confirmed: Sequence[range]) -> LossPlan:
         """Give up the lost batches within the indexes ``confirmed``. Returns what is left."""

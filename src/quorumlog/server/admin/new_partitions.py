@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machine_of, machines_of
 from quorumlog.server.broker.roles.cluster import StatusBroker
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.model import Liveness, MembershipStatus, NodeInfo, Topic
 from quorumlog.server.metadata.state import names_of
 from quorumlog.types import NodeId
@@ -27,8 +26,7 @@ def stand_ins_for(
 ) -> list[NodeId]:
     """The workers of up to ``count`` further machines, chosen by how soon they may be back."""
     metadata, bucket = broker.metadata, broker.bucket.access()
-    # Earlier releases leave out every drained candidate when they apply the command.
-    drained = metadata.nodes_in_maintenance() if metadata.has_level(LEVEL_0_4) else set()
+    drained = metadata.nodes_in_maintenance()
     alive, taken = broker.alive_nodes(), machines_of(usable)
 
     def absence(node: NodeInfo) -> tuple[bool, bool, int]:
@@ -56,8 +54,6 @@ def check_assignments(
         UnsafeChange: a partition would begin without a majority.
     """
     metadata, alive = broker.metadata, set(broker.alive_nodes())
-    if not metadata.has_level(LEVEL_0_4):
-        raise too_low(metadata.level, "an assignment of new partitions", LEVEL_0_4)
     for nodes in assignments:
         metadata.check_assignment(nodes, replicas)
         down = [node for node in nodes if node not in alive]

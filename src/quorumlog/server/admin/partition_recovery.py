@@ -4,8 +4,7 @@ Any node can do it, and keeps no state (docs/design/failures.md):
 
 1. It asks all nodes for their copies, and plans (``recovery_plan.py``). The operator confirms.
 2. It plans again, and assigns each partition whose plan is unchanged to the node of its best copy.
-   A topic that loses records first gets its ``loss_guard``. Below feature level 0.6, it loses its
-   ``retention_records`` instead.
+   A topic that loses records first gets its ``loss_guard``.
 3. It reports that move as complete, at the first index of a new generation. This is the commit
    point. Before it, the partition has no majority as before, and a new call begins again.
 
@@ -21,14 +20,12 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.scheduler import Work, defer_if_long
 from quorumlog._base.runtime.tasks import gather, shielded
 from quorumlog.errors import InvariantViolation, QuorumlogError, Unavailable, UnsafeChange
-from quorumlog.protocol.topic_config import UNSET
 from quorumlog.server.admin.cluster import eligible_nodes
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.admin.recovery_plan import Planner, Step
 from quorumlog.server.broker.roles.admin import AdminBroker
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.commands import BARRIER
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.state import names_of
 from quorumlog.server.status.reports.copies import Copy
@@ -107,12 +104,11 @@ class PartitionRecovery:
         await gather(*(ask(node, groups) for node, groups in held.items()))
         running = broker.running_nodes()
         for node, error in sorted(failures.items()):
-            # Such a node may have the best copy. One of release 0.4 would not fence old replicas.
+            # Such a node may have the best copy.
             if node in running:
                 raise UnsafeChange(
                     f"{names_of(broker.metadata, [node])} seems to be up, but does not report its "
-                    f"replicas ({error}): try again in a moment if it has just started or failed, "
-                    "and upgrade it if it runs an earlier release"
+                    f"replicas ({error}): try again in a moment if it has just started or failed"
                 )
         return sorted(held.keys() - failures.keys()), copies
 
@@ -161,13 +157,9 @@ class PartitionRecovery:
     async def _prepare_topic(self, step: Step) -> None:
         """Change the settings, unless that was done for another partition of the topic."""
         topic = self._broker.metadata.topic_of(step.partition.group)
-        limit = topic.config.retention_records
         if step.sets_loss_guard and not topic.config.loss_guard:
             await self._alter(topic.name, metadata_pb2.TopicConfig(loss_guard=True))
             _log.warning("loss_guard_set", topic=topic.name)
-        elif step.removes_retention_records and limit != UNSET:
-            await self._alter(topic.name, metadata_pb2.TopicConfig(retention_records=UNSET))
-            _log.warning("retention_records_removed", topic=topic.name, retention_records=limit)
 
     async def _alter(self, name: str, config: metadata_pb2.TopicConfig) -> None:
         metadata = self._broker.metadata
@@ -176,9 +168,10 @@ class PartitionRecovery:
         await apply_command(self._broker, metadata_pb2.Command(alter_topic=message))
 
     async def _assign(self, step: Step) -> None:
-        message = metadata_pb2.AssignReplicas(group=step.partition.group, wanted=[step.node or ""])
-        if self._broker.metadata.has_level(LEVEL_0_3):
-            message.pin = False  # a pinned partition would not grow again
+        # A pinned partition would not grow again.
+        message = metadata_pb2.AssignReplicas(
+            group=step.partition.group, wanted=[step.node or ""], pin=False
+        )
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 
 

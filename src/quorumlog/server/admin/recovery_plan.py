@@ -13,13 +13,11 @@ from dataclasses import dataclass, field
 
 from quorumlog._base.quoting import command_line
 from quorumlog.log.config import FSYNC_ALWAYS
-from quorumlog.protocol.topic_config import UNSET
 from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.catch_up.generations import MAX_NUMBER, Generation, Loss, is_left_behind
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.quorum import Tally, Vote, tally
 from quorumlog.server.control.takeovers import ordered_generation
-from quorumlog.server.metadata.levels import LEVEL_0_6
 from quorumlog.server.metadata.model import MembershipStatus, PartitionInfo, Topic
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.status.reports.copies import Copy
@@ -37,7 +35,7 @@ class Step:
         copy: the best copy, if there is one.
         obstacle: why it cannot be recovered now, with the way out. Then there is no ``generation``.
         unused: the other copies that reach further than ``copy``, but have fewer records.
-        sets_loss_guard: records may be lost, and the feature level has that setting.
+        sets_loss_guard: records may be lost.
     """
 
     topic: Topic
@@ -49,16 +47,6 @@ class Step:
     obstacle: str = ""
     sets_loss_guard: bool = False
     unused: Mapping[NodeId, Copy] = field(default_factory=dict)
-
-    @property
-    def removes_retention_records(self) -> bool:
-        """With that limit, release 0.5 would reuse the lost offsets. Release 0.4 would count the
-        skipped ones, and delete the surviving records. The level of the guard excludes both."""
-        if self.sets_loss_guard:
-            return False
-        config = self.topic.config
-        is_lossy = self.generation is not None and self.generation.loss is not Loss.NOTHING
-        return is_lossy and not config.table and config.retention_records != UNSET
 
 
 class Planner:
@@ -108,7 +96,6 @@ class Planner:
         if obstacle := self._obstacle(topic, partition, node, generation):
             return Step(topic, partition, down, obstacle=obstacle)
         copy = None if node is None or loss is Loss.EVERYTHING else copies[node]
-        is_guarded = loss is not Loss.NOTHING and self._metadata.has_level(LEVEL_0_6)
         unused = {
             each: other
             for each, other in copies.items()
@@ -121,7 +108,7 @@ class Planner:
             node,
             copy,
             generation,
-            sets_loss_guard=is_guarded,
+            sets_loss_guard=loss is not Loss.NOTHING,
             unused=unused,
         )
 

@@ -20,7 +20,6 @@ from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import catch_up
 from quorumlog.server.broker.roles.admin import AdminBroker
-from quorumlog.server.metadata.levels import LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.partition.compaction_state import CompactionState
 from quorumlog.server.partition.leader import LedPartition
@@ -110,10 +109,7 @@ def _checked_cleanup(metadata: MetadataState, name: str, partition: int, led: Le
     has_objects = catalog is not None and catalog.has_records
     if config.table:
         raise InvalidArgument(f"topic {name!r} is a table, which compacts itself")
-    if config.cleanup == SCAVENGE:
-        if has_objects and not metadata.has_level(LEVEL_0_4):
-            raise too_low(metadata.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
-    elif config.cleanup != COMPACT:
+    if config.cleanup not in (SCAVENGE, COMPACT):
         alter = command_line("quorumlog topic alter {} --cleanup scavenge", name)
         advice = (
             f"for an event store, run `{alter}` first, which is permanent"

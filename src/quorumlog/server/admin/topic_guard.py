@@ -44,13 +44,12 @@ from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.reading import decode_versioned, is_of_a_store
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS
-from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
+from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.server.admin.metadata_commands import apply_command
 from quorumlog.server.broker.leader_relay import LeaderRelay
 from quorumlog.server.broker.roles.reads import ReadStatusBroker
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.partition.values import Earliest, Latest
 from quorumlog.types import Record
@@ -87,7 +86,7 @@ class TopicGuard:
         group_readers: "Callable[[], GroupReaders]",
     ) -> None:
         """``prepare_deletion`` asks the leader of a table whether it can be deleted, and raises
-        UnsafeChange if not. From feature level 0.3 on, the leader also *seals* the table, which
+        UnsafeChange if not. Otherwise the leader *seals* the table, which
         then accepts no more writes. A seal cannot be undone. ``has_shared_group`` asks the leader
         of the shared table about the id of a consumer group."""
         self._broker = broker
@@ -224,7 +223,7 @@ class TopicGuard:
         """Raise InvalidArgument if the topic has had transactions of Kafka. A key index and a table
         are built from all batches of the log, so they would show aborted records."""
         metadata = self._broker.metadata
-        if not metadata.has_level(LEVEL_0_4) or not metadata.has_topic(name):
+        if not metadata.has_topic(name):
             return
         groups = {partition.group for partition in metadata.topic(name).partitions}
         reports = (await self._broker.usage()).values()
@@ -236,16 +235,12 @@ class TopicGuard:
 
     async def _check_reaches_objects(self, topic: Topic, cleanup: str) -> None:
         """Refuse a ``cleanup`` that would remove nothing, because of what was uploaded earlier."""
-        metadata = self._broker.metadata
-        is_too_early = cleanup == SCAVENGE and not metadata.has_level(LEVEL_0_4)
-        if not (cleanup == COMPACT or is_too_early):
+        if cleanup != COMPACT:
             return
         groups = [partition.group for partition in topic.partitions]
         reports = (await self._broker.usage()).values()
         if not any(report.uploaded.get(group) for report in reports for group in groups):
             return
-        if is_too_early:
-            raise too_low(metadata.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
         raise UnsafeChange(
             f"topic {topic.name!r} has records in object storage, and cleanup compact removes "
             "nothing from a partition until retention or `topic trim` has deleted them: copy the "
@@ -261,8 +256,6 @@ class TopicGuard:
         metadata = self._broker.metadata
         if metadata.topic(name).config.table:
             return topic_id
-        if not metadata.has_level(LEVEL_0_3):
-            raise too_low(metadata.level, "turning a topic into a table", LEVEL_0_3)
         offset = 0
         end = await self._relay.find_offset(name, 0, Latest(), topic_id)
         try:

@@ -47,7 +47,6 @@ from quorumlog.server.metadata.deleted import (
     purge_command,
 )
 from quorumlog.server.metadata.growth import DEFAULT_REPLICAS
-from quorumlog.server.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.server.metadata.model import MembershipStatus, NodeInfo, Topic
 from quorumlog.server.metadata.placement import resized, within_reach
 from quorumlog.types import NodeId
@@ -118,9 +117,8 @@ class TopicAdmin:
         command = creation(
             self._broker, name, partitions, replicas, settings, owner, assignments=assignments
         )
-        if self._broker.metadata.has_level(LEVEL_0_4):
-            config = command.create_topic.config
-            config.kafka_settings.extend(creation_marks(config))
+        config = command.create_topic.config
+        config.kafka_settings.extend(creation_marks(config))
         await apply_command(self._broker, command)
         return self._broker.metadata.topic(name)
 
@@ -165,9 +163,8 @@ class TopicAdmin:
         # This check also applies with `force`: a table cannot load records that are not rows.
         if config.table:
             topic_id = await self._guard.check_becomes_table(name, topic_id)
-        if self._broker.metadata.has_level(LEVEL_0_4):
-            # A program that states the earlier values in `create_topic` must still start.
-            config.kafka_settings.extend(alteration_marks(settings))
+        # A program that states the earlier values in `create_topic` must still start.
+        config.kafka_settings.extend(alteration_marks(settings))
         alive = self._broker.alive_nodes()
         candidates = _Candidates(alive)
         usable = await self._nodes_for_altered(name, config, alive, partitions, replicas)
@@ -244,8 +241,7 @@ class TopicAdmin:
         """Delete a topic, and return whether and how long it can be brought back."""
         metadata = self._broker.metadata
         # Also with force, because older metadata could have another time for keeping the topic.
-        if not force or metadata.has_level(LEVEL_0_3):
-            topic_id = await self._guard.identify(name, topic_id)
+        topic_id = await self._guard.identify(name, topic_id)
         is_table = metadata.has_topic(name) and metadata.topic(name).config.table
         if not force and not is_table:
             check_deletable(metadata.topic(name))
@@ -268,8 +264,6 @@ class TopicAdmin:
         if is_table:
             # The fencing tokens of a table that came back would be below those of its successor.
             return Deletion(reason="tables are not kept")
-        if not metadata.has_level(LEVEL_0_3):
-            return Deletion(reason="deleted topics are not kept below feature level 0.3")
         keep_s = metadata.settings.keep_deleted_s
         if not keep_s:
             return Deletion(
@@ -440,10 +434,9 @@ def creation(
         candidates = _candidates_for(broker, topic, needs_all_up=needs_all_up)
         command.candidates.extend(candidates.nodes)
         command.uses_drained = candidates.uses_drained
-    if broker.metadata.has_level(LEVEL_0_3):
-        command.target_replicas = wanted_replicas or DEFAULT_REPLICAS
-        # All principals share the table of locks.
-        command.owner = "" if name == LOCKS_TABLE else owner
+    command.target_replicas = wanted_replicas or DEFAULT_REPLICAS
+    # All principals share the table of locks.
+    command.owner = "" if name == LOCKS_TABLE else owner
     return metadata_pb2.Command(create_topic=command)
 
 

@@ -69,14 +69,6 @@ def refusal(name: str, obstacle: str) -> UnsafeChange:
     return UnsafeChange(f"table {name!r} {obstacle}. To delete it nevertheless, use `{command}`")
 
 
-def pending_parts(targets: str) -> str:
-    """The obstacle of a table whose transactions have not reached ``targets``."""
-    return (
-        f"has committed transactions that may not have reached {targets}, and their parts would be "
-        "lost: stop its writers, check that the targets have leaders, and try again"
-    )
-
-
 def _has_pending_parts(replica: TableReplica) -> bool:
     """Whether committed transactions have writes to other topics that have not arrived there."""
     return len(replica.state.parts) > len(replica.courier.delivered)
@@ -89,7 +81,11 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
         oldest = state.parts[min(state.parts.keys() - replica.courier.delivered)]
         targets = [f"{part.topic}/{part.partition}" for part in oldest.parts]
         more = " and others" if len(targets) > _MAX_NAMED_TARGETS else ""
-        return pending_parts(", ".join(targets[:_MAX_NAMED_TARGETS]) + more)
+        named = ", ".join(targets[:_MAX_NAMED_TARGETS]) + more
+        return (
+            f"has committed transactions that may not have reached {named}, and their parts would "
+            "be lost: stop its writers, check that the targets have leaders, and try again"
+        )
     if state.queues:  # the holders and waiters of each lock
         return (
             f"has the lock {min(state.queues)!r}, and a second process could get it while it is "

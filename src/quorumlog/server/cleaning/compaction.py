@@ -102,7 +102,6 @@ class CompactionReconciler:
         interval_s: float,
         on_committed: Callable[[], None],
         groups_behind: GroupsBehind,
-        erases_objects: Callable[[], bool],
         unscavenged_objects: Callable[[RaftGroupId], Sequence[Extent]],
     ) -> None:
         """
@@ -110,13 +109,11 @@ class CompactionReconciler:
             on_committed: is called when a proposed command has its outcome, also after a failure.
                 It triggers this node's local compaction.
             groups_behind: finds the consumer groups and queues that still need tombstones.
-            erases_objects: whether the cluster's feature level lets cleanup ``scavenge`` reach
                 the bucket (:mod:`.erasure`).
             unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
         """
         self.is_busy = False
         """Whether the last call has left further steps for the next one."""
-        self._erases_objects = erases_objects
         self._unscavenged_objects = unscavenged_objects
         self._host = host
         self._partitions = partitions
@@ -168,7 +165,7 @@ class CompactionReconciler:
             if partition.config.cleanup == DELETE or replica.group in self._proposed:
                 continue
             catalog = partition.machine.catalog
-            reaches_bucket = partition.config.cleanup == SCAVENGE and self._erases_objects()
+            reaches_bucket = partition.config.cleanup == SCAVENGE
             if catalog is not None and catalog.has_records and not reaches_bucket:
                 continue  # the removal of a tombstone would bring a record in the bucket back
             if replica.serving and not replica.is_low_on_space:

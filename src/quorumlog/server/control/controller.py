@@ -65,7 +65,7 @@ from quorumlog.server.control.rates import RateMeter
 from quorumlog.server.metadata._pb import metadata_pb2
 from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.metadata.events import Applied, Change
-from quorumlog.server.metadata.levels import LEVEL_0_4, OLDEST
+from quorumlog.server.metadata.levels import OLDEST
 from quorumlog.server.metadata.machine import MetadataMachine, trim_draft
 from quorumlog.server.metadata.model import LOCAL_ADDRESS, ClusterSettings
 from quorumlog.server.metadata.past_groups import is_durable_here
@@ -302,10 +302,7 @@ class Controller:
         usage = self._rates.add_to(usage, topic)
         return replace(usage, bucket=self.bucket.report(), with_transactions=with_transactions)
 
-    def _producer_memory(self, group: RaftGroupId) -> ProducerMemory | None:
-        """None: release 0.3 could not read the command that repeats the batches of producers."""
-        if not self.metadata.has_level(LEVEL_0_4):
-            return None
+    def _producer_memory(self, group: RaftGroupId) -> ProducerMemory:
         from quorumlog.server.cleaning.producer_memory import remembered_batches
 
         config = self._config_of(group)
@@ -339,7 +336,6 @@ class Controller:
             interval_s=retention.interval_s,
             on_committed=self._local_compaction_loop.trigger,
             groups_behind=groups_behind,
-            erases_objects=lambda: self.metadata.has_level(LEVEL_0_4),
             unscavenged_objects=lambda group: self._uploads.unscavenged_objects(group),
         )
         self._local_compaction = LocalCompactionReconciler(

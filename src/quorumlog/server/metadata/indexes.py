@@ -15,7 +15,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, UnsafeChange
-from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.workers import is_further_worker, is_part_of, machine_of
 from quorumlog.server.metadata.events import (
     Change,
@@ -52,9 +51,6 @@ class NodeTable:
         voters_index: int = 0,
     ) -> None:
         self._nodes = {node.id: node for node in nodes}
-        self._releases: set[tuple[int, int]] | None = None
-        """The releases that the nodes run; None after a change. Cached, because each write to a
-        table needs them."""
         self.removed = set(removed)
         self.voters = tuple(voters)
         self.voters_index = voters_index
@@ -78,12 +74,6 @@ class NodeTable:
     def parts_of(self, node_id: NodeId) -> list[NodeInfo]:
         """The workers of a machine, or one further worker. Sorted by id."""
         return [node for node in self.all() if is_part_of(node.id, node_id)]
-
-    def every_node_runs(self, release: tuple[int, int]) -> bool:
-        """Whether each registered node runs ``release`` (major, minor) or a later one."""
-        if self._releases is None:
-            self._releases = {release_of(node.version) for node in self._nodes.values()}
-        return min(self._releases, default=release) >= release
 
     def eligible_nodes(self, candidates: Iterable[str]) -> list[NodeId]:
         """The ``candidates`` that may get new replicas. An unregistered node may."""
@@ -117,7 +107,6 @@ class NodeTable:
         if node == before:
             return None
         self._nodes[node.id] = node
-        self._releases = None
         return node
 
     def record_liveness(
@@ -145,7 +134,6 @@ class NodeTable:
 
     def forget(self, node_id: NodeId) -> NodeInfo:
         self.removed.add(node_id)
-        self._releases = None
         return self._nodes.pop(node_id)
 
     def check_voters(self, voters: Sequence[str], voters_index: int) -> None:

@@ -5,8 +5,8 @@ node first marks its data directory with the level, and earlier releases then re
 Only after that is the command proposed. Even a refused command would be in the log, where it stops
 a node of an earlier release.
 
-The *feature level* names the oldest release that can read what the cluster stores (:mod:`.levels`).
-:mod:`.proposer` calls :func:`mark_directories` for each command that raises it.
+:mod:`.proposer` calls :func:`mark_directories` for each command that raises the level, except
+for that of the migration.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,25 +24,23 @@ RequireLevel = Callable[[NodeId, Level, bool], Awaitable[None]]
 
 def available_level(metadata: MetadataState) -> Level:
     """The highest level that this node and all registered ones know."""
-    return max([metadata.level, *filter(metadata.every_node_runs, LEVELS)])
+    releases = [release_of(node.version) for node in metadata.nodes()]
+    known = (level for level in LEVELS if all(release >= level for release in releases))
+    return max([metadata.level, *known])
 
 
-def check_releases(metadata: MetadataState, level: Level) -> None:
+def _check_releases(metadata: MetadataState, level: Level) -> None:
     """Raise UnsafeChange if a node is registered with a release before ``level``."""
-    if old := nodes_before(metadata, level):
-        raise UnsafeChange(
-            f"feature level {level_text(level)} needs release {level_text(level)} or later on "
-            f"every node, but {old}: upgrade or remove these nodes"
-        )
-
-
-def nodes_before(metadata: MetadataState, level: Level) -> str:
-    """The nodes with a release before ``level``, for an error. Empty: there are none."""
-    return ", ".join(
+    old = ", ".join(
         f"{node.name or node.id} runs {node.version or 'an unknown release'}"
         for node in metadata.nodes()
         if release_of(node.version) < level
     )
+    if old:
+        raise UnsafeChange(
+            f"feature level {level_text(level)} needs release {level_text(level)} or later on "
+            f"every node, but {old}: upgrade or remove these nodes"
+        )
 
 
 async def mark_directories(metadata: MetadataState, level: Level, require: RequireLevel) -> None:
@@ -54,7 +52,7 @@ async def mark_directories(metadata: MetadataState, level: Level, require: Requi
     marked: set[NodeId] = set()
     # Further nodes can register while these are asked, so repeat until none is left.
     while nodes := [node.id for node in metadata.nodes() if node.id not in marked]:
-        check_releases(metadata, level)
+        _check_releases(metadata, level)
         # A first round without effect, so that no directory is marked while some node is down.
         for is_trial in (True, False):
             asked = (_objection(metadata, node, require(node, level, is_trial)) for node in nodes)

@@ -7,7 +7,7 @@ from a backup also uses both, to write the metadata of the new cluster.
 ====================  ==========================================================================
 key                   value
 ====================  ==========================================================================
-``format``            7 with ``level``, otherwise 6 with ``permissions``, otherwise 5
+``format``            7
 ``applied_index``     as in :class:`~quorumlog.server.metadata.state.MetadataState`, like
                       ``next_group``, ``next_producer_id`` and ``free_index``
 ``nodes``             ``[[id, name, address, version, status, liveness, absent_since_ms], ...]``
@@ -22,23 +22,22 @@ key                   value
                       reassignment_index, config_index], ...]``, in the order of their numbers.
                       A pinned one, whose nodes an operator has chosen, has ``true`` as a seventh
                       element. :class:`PartitionInfo` explains the fields
-``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
-                      would ignore it do not read format 6. With ``verifiers`` and ``decoy_key`` for
-                      passwords, from feature level 0.4 on
-``level``             the feature level, such as ``0.3``; only after it was raised
+``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. With
+                      ``verifiers`` and ``decoy_key`` for passwords
+``level``             the feature level, such as ``0.6``
 ``restored``          ``[cluster_id, backup_ms, restore_ms]``; only in a restored cluster
 ``deleted``           ``[[topic, kept_until_ms], ...]``, the oldest deletion first; not if empty
 ``quotas``            ``{subject: {name: limit}}``; not if empty
 ``last_backup``       ``[time_ms, max_age_s]``; only after a backup of the cluster
 ====================  ==========================================================================
 
-``settings`` and ``config`` contain the settings that release 0.1 does not have only if they differ
-from their defaults, so that nodes of different releases write equal bytes. An unknown key is
-refused: the next snapshot would drop it.
+``settings`` and ``config`` omit the settings that have their defaults, except the required ones.
+An unknown key is refused: the next snapshot would drop it.
 
 Earlier formats can be read:
 
-- 4 has no ``liveness`` and ``absent_since_ms``.
+- 6 has no ``level``, and always ``permissions``. 5 has neither.
+- 4 also has no ``liveness`` and ``absent_since_ms``.
 - 3 also has no ``settings`` and ``free_index``.
 - 2 also has no ``status``, ``removed`` and ``voters``, and partitions are ``[group, replicas]``.
 - 1 also has ``fsync`` instead of ``config``.
@@ -59,7 +58,7 @@ from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.server.metadata.deleted import DeletedTopic
-from quorumlog.server.metadata.levels import FIELDS, LEVEL_0_1, parse_level
+from quorumlog.server.metadata.levels import UNRAISED, parse_level
 from quorumlog.server.metadata.model import (
     ClusterSettings,
     LastBackup,
@@ -72,11 +71,10 @@ from quorumlog.server.metadata.model import (
 from quorumlog.server.metadata.quotas import Quotas
 from quorumlog.types import NodeId, RaftGroupId
 
-FORMAT: Final = 5
 _WITH_PERMISSIONS: Final = 6
 _WITH_LEVEL: Final = 7
 
-_READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS, _WITH_LEVEL)
+_READABLE: Final = (1, 2, 3, 4, 5, _WITH_PERMISSIONS, _WITH_LEVEL)
 
 _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
@@ -87,8 +85,9 @@ _TOPIC_KEYS: Final = {
     *("name", "replicas", "config", "partitions", "fsync", "target_replicas", "owner"),
     "kafka_settings",
 }
-_SETTINGS_OF_0_1: Final = {
-    name for message in ("TopicConfig", "SetCluster") for name in FIELDS[message][LEVEL_0_1].split()
+_REQUIRED_SETTINGS: Final = {
+    *("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes"),
+    "replace_failed_after_s",
 }
 
 _TOPIC_DEFAULTS: Final = asdict(TopicConfig())
@@ -110,8 +109,7 @@ class Contents:
     settings: ClusterSettings = field(default_factory=ClusterSettings)
     free_index: int = 0
     policy: Policy = field(default_factory=Policy)
-    level: Level | None = None
-    """None: no command has raised the feature level."""
+    level: Level = UNRAISED
     restored: RestoreInfo | None = None
     deleted: tuple[DeletedTopic, ...] = ()
     quotas: Quotas = field(default_factory=Quotas)
@@ -119,9 +117,9 @@ class Contents:
 
 
 def encode(contents: Contents) -> bytes:
-    """The snapshot in the oldest format that can hold it, so that earlier releases can read it."""
     tree = {
-        "format": FORMAT,
+        "format": _WITH_LEVEL,
+        "level": level_text(contents.level),
         "applied_index": contents.applied_index,
         "next_group": contents.next_group,
         "next_producer_id": contents.next_producer_id,
@@ -143,9 +141,7 @@ def encode(contents: Contents) -> bytes:
             encode_policy,  # a script has no permissions
         )
 
-        tree |= {"format": _WITH_PERMISSIONS, "permissions": encode_policy(contents.policy)}
-    if contents.level is not None:
-        tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
+        tree["permissions"] = encode_policy(contents.policy)
     if contents.restored is not None:
         tree["restored"] = astuple(contents.restored)
     if contents.last_backup is not None:
@@ -176,12 +172,12 @@ def _encode_topic(topic: Topic) -> dict[str, Any]:
 def _encode_settings(
     settings: TopicConfig | ClusterSettings, defaults: dict[str, Any]
 ) -> dict[str, Any]:
-    """The settings of release 0.1, and the later ones that differ from their ``defaults``."""
+    """The required settings, and the others that differ from their ``defaults``."""
     # `asdict` copies deeply. That is too slow for all topics of every snapshot.
     encoded = {}
     for name, default in defaults.items():
         value = getattr(settings, name)
-        if value != default or name in _SETTINGS_OF_0_1:
+        if value != default or name in _REQUIRED_SETTINGS:
             encoded[name] = value
     return encoded
 
@@ -189,7 +185,7 @@ def _encode_settings(
 def _decode_settings(tree: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     _check_keys(tree, defaults)
     return {
-        name: type(default)(tree[name] if name in _SETTINGS_OF_0_1 else tree.get(name, default))
+        name: type(default)(tree[name] if name in _REQUIRED_SETTINGS else tree.get(name, default))
         for name, default in defaults.items()
     }
 
@@ -252,7 +248,7 @@ def _decode_contents(tree: dict[str, Any]) -> Contents:
         settings=ClusterSettings(**_decode_settings(tree["settings"], _CLUSTER_DEFAULTS)),
         free_index=int(tree["free_index"]),
         policy=policy,
-        level=parse_level(tree["level"]) if format_number == _WITH_LEVEL else None,
+        level=parse_level(tree["level"]) if format_number == _WITH_LEVEL else UNRAISED,
         restored=_decode_restore(*tree["restored"]) if "restored" in tree else None,
         deleted=tuple(
             DeletedTopic(_decode_topic(topic, format_number), int(kept_until_ms))

@@ -82,13 +82,10 @@ from quorumlog.server.metadata.events import (
 from quorumlog.server.metadata.growth import all_have_replicas, with_grown_count, with_target
 from quorumlog.server.metadata.indexes import NodeTable, PartitionTable
 from quorumlog.server.metadata.levels import (
-    LEVEL_0_1,
-    LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
-    SCAVENGE_IN_BUCKET,
+    UNRAISED,
     parse_level,
-    too_low,
 )
 from quorumlog.server.metadata.model import (
     MAX_PARTITIONS,
@@ -123,6 +120,7 @@ class MetadataState:
     """The metadata of the cluster. Observers are notified of changes.
 
     Attributes:
+        level: the feature level (:mod:`.levels`).
         cluster_id: set by the node, not by commands; the ids of topics depend on it.
         applied_index: the index of the last applied command.
         next_group: the number of the next Raft group. They start at 1 and are never used again.
@@ -146,7 +144,7 @@ class MetadataState:
         self.quotas = Quotas()
         self.restored: RestoreInfo | None = None
         self.last_backup: LastBackup | None = None
-        self._raised_level: Level | None = None
+        self.level: Level = UNRAISED
         self._nodes = NodeTable()
         self._partitions = PartitionTable()
         self._deleted = DeletedTable()
@@ -186,13 +184,11 @@ class MetadataState:
     def first_group(self, topic: str, topic_id: TopicId) -> RaftGroupId:
         """The ``first_group`` of a command that must only change the topic with ``topic_id``.
 
-        It is 0, which means any topic of that name, without a ``topic_id``, if this node does not
-        know the topic, and below feature level 0.2. Raises what :meth:`partition` raises.
+        It is 0, which means any topic of that name, without a ``topic_id``, and if this node does
+        not know the topic. Raises what :meth:`partition` raises.
         """
         if topic_id and self.has_topic(topic):
-            first = self.partition(topic, 0, topic_id).group
-            if self.has_level(LEVEL_0_2):
-                return first
+            return self.partition(topic, 0, topic_id).group
         return RaftGroupId(0)
 
     def _check_id(self, topic: str, topic_id: TopicId, first_group: RaftGroupId) -> None:
@@ -258,25 +254,9 @@ class MetadataState:
         """The workers of a machine, or one further worker. Sorted by id."""
         return self._nodes.parts_of(node_id)
 
-    @property
-    def level(self) -> Level:
-        """The feature level of the cluster (:mod:`quorumlog.server.metadata.levels`)."""
-        if self._raised_level is not None:
-            return self._raised_level
-        # Release 0.2 has no command to raise the level, so the releases of the nodes decide.
-        return LEVEL_0_2 if self._nodes.every_node_runs(LEVEL_0_2) else LEVEL_0_1
-
     def has_level(self, level: Level) -> bool:
         """Whether the cluster may store what ``level`` has added."""
         return self.level >= level
-
-    def every_node_runs(self, release: Level) -> bool:
-        """Whether all nodes run ``release`` (major, minor) or a later one.
-
-        A node can go back to the release of :attr:`level`. So this suits only what is sent, and
-        what is stored needs :meth:`has_level`.
-        """
-        return self._nodes.every_node_runs(release)
 
     @property
     def removed_nodes(self) -> frozenset[NodeId]:
@@ -467,9 +447,7 @@ class MetadataState:
     def _raise_level(self, level: Level) -> list[Change]:
         if self.has_level(level):
             return []
-        self._raised_level = level
-        if level < LEVEL_0_3:
-            return []
+        self.level = level
         # From level 0.3 on, each topic stores the number of replicas to which it grows.
         nodes = len(self.nodes())
         return self._store([with_target(topic, nodes) for topic in self.topics()])
@@ -638,7 +616,7 @@ class MetadataState:
     def _check_cleanup(self, before: TopicConfig, after: TopicConfig) -> None:
         check_cleanup(before, after)
         if after.cleanup == SCAVENGE and after._is_tiered and not self.has_level(LEVEL_0_4):
-            raise too_low(self.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
+            raise InvalidArgument("cleanup scavenge with object storage needs feature level 0.4")
 
     def _create_topic(self, message: metadata_pb2.CreateTopic, racks: Racks) -> list[Change]:
         if message.name in self._partitions.topics:
@@ -825,7 +803,7 @@ class MetadataState:
             settings=self.settings,
             free_index=self.free_index,
             policy=self.policy,
-            level=self._raised_level,
+            level=self.level,
             restored=self.restored,
             deleted=tuple(self.deleted_topics()),
             quotas=self.quotas,
@@ -846,7 +824,7 @@ class MetadataState:
         self.settings = contents.settings
         self.free_index = contents.free_index
         self.policy = contents.policy
-        self._raised_level = contents.level
+        self.level = contents.level
         self.restored = contents.restored
         self.quotas = contents.quotas
         self.last_backup = contents.last_backup

@@ -22,7 +22,7 @@ from quorumlog._base.runtime.durable_files import read_file, replace_file
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.server.metadata.levels import LEVEL_0_1, NEWEST
+from quorumlog.server.metadata.levels import NEWEST, UNRAISED
 from quorumlog.types import NodeId
 
 # The numbers of the formats.
@@ -51,7 +51,7 @@ class Proposal:
     cluster_id: str
     coordinator: NodeId
     seats: tuple[Seat, ...]
-    level: Level = LEVEL_0_1
+    level: Level = UNRAISED
     """The feature level with which the cluster begins."""
 
 
@@ -69,10 +69,10 @@ class Identity:
     """The bootstrap proposal that this node has accepted."""
     lists_groups: bool = False
     """Whether the node keeps a list of its Raft groups. Nodes of older releases do not."""
-    level: Level = LEVEL_0_1
+    level: Level = UNRAISED
     """Only this release and later ones may use the directory. It is not below the feature level of
     the data."""
-    first_level: Level = LEVEL_0_1
+    first_level: Level = UNRAISED
     """The feature level with which this node and others have formed the cluster."""
     in_recovery: bool = False
     """The logs may still be those of the node that this one succeeds. Stored as the format."""
@@ -181,7 +181,7 @@ def _text(raw: Any) -> str:
 
 
 def _level(raw: Any, key: str) -> Level:
-    major, minor = raw.get(key, LEVEL_0_1)
+    major, minor = raw.get(key, UNRAISED)
     return int(major), int(minor)
 
 

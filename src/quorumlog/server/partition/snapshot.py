@@ -3,24 +3,25 @@
 ======  ====  =================  ===============================================================
 offset  size  field              meaning
 ======  ====  =================  ===============================================================
-0       4     magic              ``QLN``, 1
+0       4     magic              ``QLN``, and the version: 1 to 5
 4       8     start_offset       records before it are deleted
 12      8     free_index         batches through this one may be removed from disk
 20      8     forgotten_through  as in :mod:`quorumlog.server.partition.start_command`
 28      n     producers          :mod:`quorumlog.server.partition.producer_snapshot`
 ======  ====  =================  ===============================================================
 
-If the partition has client state, version 2 is written: the length of the client state (4 bytes)
+In version 2, the length of the client state (4 bytes)
 and the client state itself (:mod:`quorumlog.server.partition.client_state`) come before the
-producers. Version 3 is written only if it is needed. After the client state, it has the state of
+producers. After the client state, version 3 has the state of
 compaction (:mod:`quorumlog.server.partition.compaction_state`), and the length (4 bytes) and the
 body of a command that waits for the next batch. Version 4 adds the length (4 bytes) and the catalog
 (:mod:`quorumlog.server.partition.bucket.catalog`). In version 5 that may be empty, and the length
 (4 bytes) and the state of transactions follow
 (:mod:`quorumlog.server.partition.transaction_state`).
 
-The oldest format consists of the producer table alone, and can still be read. The caller that
-stores the bytes adds a checksum.
+Versions 1 and 2 are only read. Readers outside the node take version 5 as the sign of transactions,
+so a partition without them has version 3 or 4. The oldest format consists of the producer table
+alone, and can still be read. The caller that stores the bytes adds a checksum.
 """
 
 import struct
@@ -70,20 +71,14 @@ class PartitionState(NamedTuple):
     transactions: bytes = b""
 
     def encode(self) -> bytes:
-        """In the oldest version that can hold the state, so that earlier releases can read it."""
-        magic, parts = _MAGIC, b""
-        has_later_parts = self.staged is not None or self.catalog or self.transactions
-        if self.compaction != NOT_COMPACTED or has_later_parts:
-            staged = b"" if self.staged is None else self.staged.encode()
-            magic = _WITH_COMPACTION
-            parts = sized(self.client_state.encode()) + self.compaction.encode() + sized(staged)
-            if self.transactions:
-                catalog = b"" if self.catalog is None else self.catalog.encode()
-                magic, parts = _WITH_TRANSACTIONS, parts + sized(catalog) + sized(self.transactions)
-            elif self.catalog is not None:
-                magic, parts = _WITH_CATALOG, parts + sized(self.catalog.encode())
-        elif not self.client_state.is_empty:
-            magic, parts = _WITH_CLIENT_STATE, sized(self.client_state.encode())
+        staged = b"" if self.staged is None else self.staged.encode()
+        catalog = b"" if self.catalog is None else self.catalog.encode()
+        magic = _WITH_COMPACTION
+        parts = sized(self.client_state.encode()) + self.compaction.encode() + sized(staged)
+        if self.transactions:
+            magic, parts = _WITH_TRANSACTIONS, parts + sized(catalog) + sized(self.transactions)
+        elif catalog:
+            magic, parts = _WITH_CATALOG, parts + sized(catalog)
         head = _HEAD.pack(magic, self.start.offset, self.start.free_index, self.forgotten_through)
         return head + parts + self.producers
 

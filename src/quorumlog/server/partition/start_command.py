@@ -104,31 +104,20 @@ class StartCommand:
         return min(first_offsets, default=self.start_offset)
 
     def encode(self) -> bytes:
-        """In the oldest version that can hold the command, so that earlier releases can read it."""
-        if self.producers or self.transactions:
-            catalog = b"" if self.catalog is None else self.catalog.encode()
-            # Every deletion and upload repeats the table, and most of its bytes are zeros.
-            table = zlib.compress(join_entries(self.producers.values()), zlib.Z_BEST_SPEED)
-            magic = _WITH_PRODUCERS
-            rest = self.compaction.encode() + sized(catalog) + sized(table)
-            if self.transactions:
-                magic = _WITH_TRANSACTIONS
-                rest += sized(zlib.compress(self.transactions, zlib.Z_BEST_SPEED))
-            rest += self.client_state.encode()
-        elif self.catalog is not None:
-            parts = self.compaction.encode(), sized(self.catalog.encode())
-            magic, rest = _WITH_CATALOG, b"".join((*parts, self.client_state.encode()))
-        elif self.compaction != NOT_COMPACTED:
-            magic, rest = _WITH_COMPACTION, self.compaction.encode() + self.client_state.encode()
-        elif not self.client_state.is_empty:
-            magic, rest = _WITH_CLIENT_STATE, self.client_state.encode()
-        else:
-            magic, rest = _MAGIC, b""
+        """In version 5, or in 6 with transactions, which readers recognise by that version."""
+        catalog = b"" if self.catalog is None else self.catalog.encode()
+        # Every deletion and upload repeats the table, and most of its bytes are zeros.
+        table = zlib.compress(join_entries(self.producers.values()), zlib.Z_BEST_SPEED)
+        magic, rest = _WITH_PRODUCERS, self.compaction.encode() + sized(catalog) + sized(table)
+        if self.transactions:
+            magic = _WITH_TRANSACTIONS
+            rest += sized(zlib.compress(self.transactions, zlib.Z_BEST_SPEED))
+        rest += self.client_state.encode()
         return _BODY.pack(magic, self.start_offset, self.free_index, self.forgotten_through) + rest
 
     @staticmethod
     def decode(body: Buffer) -> "StartCommand":
-        """Raises ProtocolError unless ``encode`` of this release produced ``body``."""
+        """Raises ProtocolError unless ``encode`` of some release produced ``body``."""
         magic = bytes(body[: len(_MAGIC)])
         is_whole = len(body) == _BODY.size if magic == _MAGIC else len(body) > _BODY.size
         if magic not in _MAGICS or not is_whole:

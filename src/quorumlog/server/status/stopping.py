@@ -19,9 +19,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Final
 
-from quorumlog.protocol.releases import Level, release_of
 from quorumlog.protocol.workers import is_part_of, machines_of
-from quorumlog.server.metadata.levels import LEVEL_0_2, LEVEL_0_3
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.status.reports.damage import describe_all
 from quorumlog.server.status.reports.replica_states import (
@@ -252,15 +250,13 @@ class _Stop:
     def _of_node(self, node: NodeId) -> _Cause | None:
         """Why no replica on ``node`` counts."""
         name = self._names(node)
-        if node not in self._states.reports and self._runs_at_least(node, LEVEL_0_2):
+        if node not in self._states.reports:
             return _Cause(f"{name} did not report the state of its replicas", _check_runs(name))
         fault = self._disk_faults.get(node)
         if fault is None:
             return None
         if fault is DiskFault.FULL and self._has_full_disk:
             # The stop takes no disk with space away, and it may be needed to enlarge this one.
-            return None
-        if fault is DiskFault.SILENT and not self._runs_at_least(node, LEVEL_0_3):
             return None
         return self._of_disk(name, fault)
 
@@ -286,11 +282,6 @@ class _Stop:
         if replica.reason:
             return _Cause(f"{name} is catching up ({replica.reason})")
         return _Cause(f"{name} is {replica.lag_records:,} records behind")
-
-    def _runs_at_least(self, node: NodeId, release: Level) -> bool:
-        """Earlier releases do not have all reports."""
-        known = self._metadata.node(node)
-        return known is None or release_of(known.version) >= release
 
     def _names(self, *nodes: NodeId) -> str:
         return names_of(self._metadata, nodes)

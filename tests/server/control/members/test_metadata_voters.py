@@ -217,14 +217,6 @@ async def test_the_configured_number_of_voters_is_kept() -> None:
     assert await wait(world, reconciler, 30) == ["abc"]
 
 
-async def test_voters_are_only_added_while_a_node_runs_an_older_release() -> None:
-    world, reconciler = make("abcd", version="0.1.0")
-    world.voters = nodes("abcd")
-    assert await wait(world, reconciler, 30) == []
-    world.voters = nodes("ab")
-    assert await wait(world, reconciler, 30) == ["abc"]
-
-
 async def test_only_the_leader_proposes_voters() -> None:
     world, reconciler = make()
     world.voters, world.serving = nodes("ab"), False

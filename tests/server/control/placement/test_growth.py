@@ -13,7 +13,7 @@ from quorumlog.server.control.placement.replacement import STALLED_S
 from quorumlog.server.metadata._pb import metadata_pb2 as pb
 from quorumlog.server.metadata.capacity import CAPACITY_TAG
 from quorumlog.server.metadata.growth import count_active, replicas_due
-from quorumlog.server.metadata.levels import LEVEL_0_3, check_level, raise_command
+from quorumlog.server.metadata.levels import LEVEL_0_3, raise_command
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.server.status.reports.led_groups import LedGroups
@@ -52,7 +52,6 @@ class World(MetadataLeader):
         return dict.fromkeys(group for group in groups if group in self.leaderless)
 
     async def propose(self, command: pb.Command) -> pb.Result:
-        check_level(command, self.metadata.level)
         while self.meanwhile:
             self.do(self.meanwhile.pop())
         return self.do(command)

@@ -21,7 +21,6 @@ from typing import Any, Final
 
 from quorumlog.errors import QuotaExceeded
 from quorumlog.protocol.quotas import STORED_BYTES
-from quorumlog.server.metadata.levels import LEVEL_0_4
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.metadata.proposer import wait_for_metadata
 from quorumlog.server.metadata.quotas import GROUP_TABLES
@@ -67,11 +66,10 @@ class Storage:
                 limited[subject] = limit
         for subject, limit in limited.items():
             if self.used[subject] >= limit:
-                where = " on disks and in object storage" if self._counts_objects else ""
                 raise QuotaExceeded(
-                    f"{subject} stores {self.used[subject]} bytes{where}, and its quota is "
-                    f"{limit}, so {topic.name!r} takes no more: delete records, purge deleted "
-                    "topics, or ask an operator to raise the quota",
+                    f"{subject} stores {self.used[subject]} bytes on disks and in object storage, "
+                    f"and its quota is {limit}, so {topic.name!r} takes no more: delete records, "
+                    "purge deleted topics, or ask an operator to raise the quota",
                     subject,
                     STORED_BYTES,
                 )
@@ -140,17 +138,9 @@ class Storage:
     def _sizes_in(self, reports: Collection[Usage]) -> dict[RaftGroupId, int]:
         """The size of each partition: its largest replica, and its objects in the bucket."""
         sizes = largest_replicas(reports)
-        if self._counts_objects:
-            for group in sizes:
-                sizes[group] += max(report.uploaded.get(group, 0) for report in reports)
+        for group in sizes:
+            sizes[group] += max(report.uploaded.get(group, 0) for report in reports)
         return sizes
-
-    @property
-    def _counts_objects(self) -> bool:
-        """Whether objects in the bucket count. Release 0.3 counts only the disks. So that no tenant
-        is refused in the middle of an upgrade, objects count only after the operator has raised the
-        feature level."""
-        return self._metadata.has_level(LEVEL_0_4)
 
     def _is_needed(self) -> bool:
         return any(STORED_BYTES in limits for limits in self._metadata.quotas.by_subject.values())

@@ -35,7 +35,6 @@ from quorumlog.server.broker.roles.replicas import (
     is_a_table,
 )
 from quorumlog.server.control.controller import Controller
-from quorumlog.server.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.partition.key_lookups import LookupNeeded
 from quorumlog.server.partition.keyed_records import KeyedPartitions
@@ -246,10 +245,9 @@ class WriteBroker(ReplicaBroker):
 
         The future is done when the end is committed and applied here. The call can be repeated at
         any time, and the partition need not have records of the transaction. Raises as
-        :meth:`produce`, and InvalidArgument below feature level 0.4.
+        :meth:`produce`.
         """
         led = self.led(topic, partition, topic_id)
-        self._check_level_for_transactions()
         transactions = led.machine.transactions
         config = self._metadata.topic_of(led.group).config
         if transactions.is_used or not (config.key_index or config.table):
@@ -272,7 +270,6 @@ class WriteBroker(ReplicaBroker):
     def check_takes_transactions(self, topic: str) -> None:
         """Raise InvalidArgument unless the topic accepts transactional batches. Raises
         UnknownTopic and UnreviewedLoss."""
-        self._check_level_for_transactions()
         self._metadata.check_loss_guard(topic, LOST_OUTPUTS)
         self._metadata.check_loss_guard(KAFKA_TRANSACTIONS, LOST_ENDS)
         config = self._metadata.topic(topic).config
@@ -281,10 +278,6 @@ class WriteBroker(ReplicaBroker):
                 f"topic {topic!r} has a key index or is a table, and cannot take part in Kafka "
                 "transactions: write to it without transactional.id, or use another topic"
             )
-
-    def _check_level_for_transactions(self) -> None:
-        if not self._metadata.has_level(LEVEL_0_4):
-            raise too_low(self._metadata.level, "a Kafka transaction", LEVEL_0_4)
 
     def _sent_before(self, led: LedPartition, draft: Draft) -> "asyncio.Future[ProduceAck] | None":
         """The outcome of the batch if its producer has sent it before, or if earlier batches are

@@ -18,7 +18,6 @@ from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.replica import Replica
 from quorumlog.server.control.liveness import MAX_GAP_S
 from quorumlog.server.metadata._pb import metadata_pb2
-from quorumlog.server.metadata.levels import LEVEL_0_2
 from quorumlog.server.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.status.gossip_view import GossipView
@@ -155,7 +154,7 @@ class MetadataVoterReconciler:
         commands = [metadata_pb2.Command(set_voters=message)]
         are_reduced = len(present) == _MAX_VOTERS and len(voters) < _MAX_VOTERS
         is_configured = bool(metadata.settings.metadata_voters)
-        if are_reduced and not is_configured and metadata.has_level(LEVEL_0_2):
+        if are_reduced and not is_configured:
             # Record that there should be five voters again when enough nodes are healthy.
             settings = metadata_pb2.SetCluster(metadata_voters=_MAX_VOTERS)
             commands.insert(0, metadata_pb2.Command(set_cluster=settings))
@@ -234,7 +233,4 @@ class MetadataVoterReconciler:
             named=settings.named_voters,
             racks=self._gossip.racks(),
         )
-        if not metadata.has_level(LEVEL_0_2) and not set(voters) >= set(present) - set(lost):
-            # Release 0.1 does not record the voters that operators named. So remove none.
-            return None
         return voters

@@ -12,10 +12,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from quorumlog._base.ports import Clock
-from quorumlog.protocol.releases import release_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.server.metadata.bucket_access import BucketAccess
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo
 from quorumlog.server.metadata.state import MetadataState, names_of
 from quorumlog.server.status.room import DiskRoom, moving_partitions, receivers_of
@@ -168,9 +166,4 @@ class MoveRoom:
         needed = receivers_of(partition)
         if not any(node in reported for node in (self._node_id, *partition.replicas)):
             needed.append(self._node_id)
-        return [node for node in needed if node not in reported and not self._cannot_report(node)]
-
-    def _cannot_report(self, node: NodeId) -> bool:
-        """Releases before 0.3 do not report their disks. They get replicas without a check."""
-        known = self._metadata.node(node)
-        return known is not None and release_of(known.version) < LEVEL_0_3
+        return [node for node in needed if node not in reported]

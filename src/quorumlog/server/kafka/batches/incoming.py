@@ -33,7 +33,7 @@ from quorumlog.log.format.kafka.errors import InvalidTimestamp as InvalidTimesta
 from quorumlog.log.format.kafka.errors import OldFormat as OldFormat
 from quorumlog.log.format.kafka.layout import BodyFields
 from quorumlog.log.format.kafka.work import WorkMeter
-from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
+from quorumlog.log.format.libraries import METHOD_MASK, NAMES
 from quorumlog.log.format.loops import from_kafka
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.server.broker.limits import Limits
@@ -56,7 +56,6 @@ class Form(NamedTuple):
 
 
 AS_SENT: Final = Form(keeps_body=True, method=None)
-PLAIN: Final = Form(keeps_body=False, method=UNCOMPRESSED)
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 

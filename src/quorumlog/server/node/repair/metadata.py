@@ -22,7 +22,6 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, encode_snapsh
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.server.metadata import snapshot as metadata_snapshot
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.node.identity import Identity
@@ -91,7 +90,7 @@ def rebuilt_state(
         next_producer_id=lost.number_after(contents.next_producer_id),
         topics=tuple(sorted((*contents.topics, *adopted), key=lambda topic: topic.name)),
         # The partitions may have data of a level whose command is lost.
-        level=identity.level if identity.level >= LEVEL_0_3 else contents.level,
+        level=max(identity.level, contents.level),
     )
     time_ms = max(stored.end.timestamp_ms, now_ms)
     return StateSnapshot(

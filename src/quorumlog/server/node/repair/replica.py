@@ -62,7 +62,6 @@ from quorumlog.log.repair_command import LAST_RESORT, repair_command
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.paths import LIST_NAME, first_index_of_index, first_indexes_of
 from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
-from quorumlog.protocol.topic_config import UNSET
 from quorumlog.replication.catch_up import resync
 from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.core.members import Members
@@ -72,7 +71,6 @@ from quorumlog.replication.journal.repair import JournalRepair
 from quorumlog.replication.quarantine import splice
 from quorumlog.replication.quarantine.lineage import saved_lineage
 from quorumlog.replication.quarantine.segments import Contents
-from quorumlog.server.metadata.levels import LEVEL_0_6
 from quorumlog.server.metadata.model import Topic
 from quorumlog.server.node.repair import lost_end, metadata
 from quorumlog.server.node.repair.stopped_node import StoppedNode
@@ -123,6 +121,7 @@ class ReplicaRepair:
             planned.after = None if planned.refusals else LogReport(self._directory)
             return planned
         own = [each for each in planned.actions if _is_of_the_node(each)]
+        self._node.mark_directory()
         self._disk.make_directory(self._directory)
         removals = [each for each in planned.actions if isinstance(each, RemoveKeyIndex)]
         if removals:
@@ -293,10 +292,6 @@ class ReplicaRepair:
             found = self._node.partition_of(self._group)
             if found is None:
                 afterwards = "New records may get them again: reset the consumers that were further"
-            elif (
-                found[0].config.retention_records != UNSET and self._node.identity.level < LEVEL_0_6
-            ):
-                afterwards += ". Remove retention_records before a downgrade to 0.4 or earlier"
         sentence = (
             f"give up the end of the log, whose length is unknown: {describe_loss(lost)} are "
             f"lost. {afterwards}"

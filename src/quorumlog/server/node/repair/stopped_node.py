@@ -1,4 +1,4 @@
-"""What the data directory of a stopped node tells about its replicas. Changes nothing.
+"""What the data directory of a stopped node tells about its replicas.
 
 A worker of a node counts as a node here, because it has a data directory of its own.
 """
@@ -6,6 +6,7 @@ A worker of a node counts as a node here, because it has a data directory of its
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 
 from quorumlog._base.ports import Disk
@@ -19,6 +20,7 @@ from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.catch_up.resync import has_replica
 from quorumlog.replication.group_list import GroupList, groups_in
+from quorumlog.server.metadata.levels import OLDEST
 from quorumlog.server.metadata.model import PartitionInfo, Topic
 from quorumlog.server.node.identity import Identity, IdentityFile
 from quorumlog.server.node.repair.metadata import StoredMetadata, read_metadata
@@ -41,6 +43,13 @@ class StoppedNode:
     @cached_property
     def identity(self) -> Identity:
         return IdentityFile(self._disk, self.path).load()
+
+    def mark_directory(self) -> None:
+        """Make the releases that cannot read what a repair writes refuse the directory. This is the
+        only call that changes a file."""
+        if self.identity.level < OLDEST:
+            self.identity = replace(self.identity, level=OLDEST)
+            IdentityFile(self._disk, self.path).save(self.identity)
 
     def journaled(self, group: RaftGroupId) -> Sequence[Batch]:
         """The batches of ``group`` in the journal. None are known if that is lost or locked."""

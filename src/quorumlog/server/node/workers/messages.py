@@ -56,8 +56,6 @@ class Report:
     """The address of its gossip, through which other workers find the cluster."""
     startup: bool
     readiness: bool
-    allows_workers: bool
-    """The cluster has the feature level for further workers."""
     removed: list[str] = field(default_factory=list)
     """The node ids of the workers that the cluster has removed from this machine. Empty if it has
     removed the whole machine, whose directories must stay."""

@@ -179,7 +179,7 @@ class Supervisor:
             if number not in further_workers_in(self._disk, config.data_dir):
                 if number >= self._count:
                     return None
-                first = await self._wait_for_room(number)
+                first = await self._report_of_first(lambda report: report.readiness)
             config = config_of(config, number, first.name)
             machine = first.node_id
         # One running worker is a seed of gossip. Worker 0 needs that too after a restart: without
@@ -188,16 +188,6 @@ class Supervisor:
         join = (*seeds, *config.join)[:MAX_SEEDS]
         settings = asdict(replace(config, join=join, bootstrap_expect=config.expect))
         return Assignment(settings, number, self._count, machine, os.getpid())
-
-    async def _wait_for_room(self, number: int) -> Report:
-        """Wait until the cluster can take a new worker, and return the report of worker 0."""
-        first = await self._report_of_first(lambda report: report.readiness)
-        if not first.allows_workers and number == 1:  # one warning for all workers
-            hint = "upgrade every node, then run `quorumlog cluster raise-level`"
-            _log.warning("workers_wait_for_feature_level", hint=hint)
-        return await self._report_of_first(
-            lambda report: report.readiness and report.allows_workers
-        )
 
     async def _report_of_first(self, is_enough: Callable[[Report], bool]) -> Report:
         """Wait for a report of worker 0 that satisfies ``is_enough``, and return it."""
@@ -298,7 +288,7 @@ class Supervisor:
     def _others(self) -> Others:
         """Return the health of the further workers, from their last reports."""
         present = further_workers_in(self._disk, self._config.data_dir)
-        return Others(startup=self._have_started(present), readiness=self._are_ready(present))
+        return Others(startup=self._have_started(present), readiness=self._are_ready())
 
     def _have_started(self, present: list[int]) -> bool:
         """Return whether the workers that have a directory have opened their partitions.
@@ -311,16 +301,15 @@ class Supervisor:
             if number in present
         )
 
-    def _are_ready(self, present: list[int]) -> bool:
+    def _are_ready(self) -> bool:
         """Return whether all workers are ready for clients, including worker 0.
 
-        A worker that is being removed, or that cannot be added yet, is not needed for that.
+        A worker that is being removed is not needed for that.
         """
         first = self._first.report
         if first is None or not first.readiness:
             return False
-        possible = range(1, self._count) if first.allows_workers else present
-        needed = [self._workers.get(number) for number in possible if number < self._count]
+        needed = [self._workers.get(number) for number in range(1, self._count)]
         return all(worker and worker.report and worker.report.readiness for worker in needed)
 
     def _tell_first(self) -> None:

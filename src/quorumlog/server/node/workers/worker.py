@@ -26,7 +26,6 @@ from quorumlog.errors import NodeRemoved
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
 from quorumlog.server.admin.worker_count import WorkerCount
-from quorumlog.server.metadata.levels import LEVEL_0_3
 from quorumlog.server.node.config import NodeConfig
 from quorumlog.server.node.identity import random_id
 from quorumlog.server.node.log_output import print_in_background
@@ -129,7 +128,6 @@ class WorkerNode(Node):
             seed=seed,
             startup=health.startup,
             readiness=health.readiness,
-            allows_workers=metadata.has_level(LEVEL_0_3),
             removed=removed,
         )
 
