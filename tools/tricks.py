@@ -59,7 +59,6 @@ EXCEPTIONS: Final[Exceptions] = {
     },
     "private parts": {
         "_base/runtime/cpython.py": "no API tells of subinterpreters, or frees import locks",
-        "_base/runtime/log_relay.py": "a log handler may use a client, and no API lists handlers",
     },
     _EAGER: {
         "_base/runtime/tasks.py": "wraps them, so that the program's task factory changes no order"

@@ -53,7 +53,7 @@ sleep(0)
 WITHOUT_UVLOOP = "import sys; sys.modules['uvloop'] = None\n"
 
 LOGGING = """
-import logging, sys, threading, quorumlog
+import logging.handlers, queue, sys, threading, quorumlog
 
 address, name = sys.argv[1:]
 client = quorumlog.connect(address)
@@ -69,28 +69,29 @@ class ToTopic(logging.Handler):
         if record.msg == "from a callback":
             is_stored.set()
 
-logging.basicConfig(level=logging.DEBUG, format="%(message)s", handlers=[ToTopic()])
+records = queue.SimpleQueue()
+queued = logging.handlers.QueueHandler(records)
+logging.basicConfig(level=logging.DEBUG, format="%(message)s", handlers=[queued])
+listener = logging.handlers.QueueListener(records, ToTopic())
+listener.start()
 logging.info("started")
 is_stored.wait()
+listener.stop()
 with client.consumer(name, follow=False) as consumer:
     for record in consumer:
         print(record.value.decode())
 """
 
 FILTERS = """
-import logging, sys, time, quorumlog
+import logging, sys, quorumlog
 
 class Own(logging.Handler):
     def emit(self, record): ...
 
-handler = Own()
-handler.addFilter(bool)
-for _ in range(2):
-    with quorumlog.connect(sys.argv[1]) as client:
-        client.list_topics()
-        print(len(handler.filters))
-    while handler.filters != [bool]:  # the last thread may still be ending
-        time.sleep(0.01)
+logging.basicConfig(handlers=[handler := Own()])
+with quorumlog.connect(sys.argv[1]) as client:
+    client.list_topics()
+    print(handler.filters)
 """
 
 
@@ -229,7 +230,7 @@ def test_gevent_needs_no_uvloop(run):
 
 
 @everywhere
-def test_a_logging_handler_writes_to_a_topic(run, address):
+def test_a_logging_handler_behind_a_queue_writes_to_a_topic(run, address):
     assert {"started", "from a callback"} <= set(run(LOGGING, address))
 
 
@@ -239,5 +240,5 @@ def test_a_logging_handler_gets_the_records_of_the_node_and_of_asyncio(run):
 
 
 @everywhere
-def test_logging_handlers_are_as_before_when_the_last_client_has_closed(run, address):
-    assert run(FILTERS, address) == ["2", "2"]
+def test_a_client_does_not_alter_the_logging_handlers(run, address):
+    assert run(FILTERS, address) == ["[]"]

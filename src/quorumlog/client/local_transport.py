@@ -28,7 +28,6 @@ from quorumlog._base.runtime.calling_thread import (
     enter_loop,
     is_in_loop,
 )
-from quorumlog._base.runtime.log_relay import guard_handlers
 from quorumlog._base.runtime.tasks import start_task
 from quorumlog._shared.net import local_calls as calls
 from quorumlog._shared.net.local_calls import Link, Messages
@@ -160,7 +159,6 @@ class HandedCall:
 
     def run(self, timeout_s: float) -> "Outcome":
         """Runs in the calling thread. The other methods run in the event loop."""
-        guard_handlers()
         loop = self._link.loop
         first_s = min(timeout_s / 2, SIGNAL_CHECK_S)
         try:

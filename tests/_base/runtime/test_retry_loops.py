@@ -25,7 +25,6 @@ NOT_RETRIED = {
     "src/quorumlog/server/node/node.py",
     # They call code of the program, each function once.
     "src/quorumlog/client/producing/callbacks.py",
-    "src/quorumlog/_base/runtime/log_relay.py",
     # The error goes to the thread that has asked for the close.
     "src/quorumlog/eventsourcing/open_logs.py",
     # Periodic checks that log each error with its traceback, and must not stop the node.

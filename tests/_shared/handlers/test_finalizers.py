@@ -1,7 +1,6 @@
 """The garbage collector may run a program's finalizer in a handler thread between two calls. That
 thread has locks for which the event loop waits, so it must not wait for the event loop."""
 
-import logging
 import threading
 from contextlib import suppress
 
@@ -49,21 +48,3 @@ def test_a_finalizer_is_refused_as_in_the_event_loop(client, work_with):
 
     with client.producer("in") as producer:
         work_with(finalize, lambda _: producer.flush())
-
-
-def test_the_log_line_of_a_finalizer_reaches_a_handler_that_uses_the_client(client, work_with):
-    has_flushed, log = threading.Event(), logging.getLogger("finalizer")
-
-    class Flushing(logging.Handler):
-        def emit(self, record):
-            assert threading.current_thread().name != "quorumlog-handler"
-            producer.flush()
-            has_flushed.set()
-
-    log.addHandler(handler := Flushing())
-    try:
-        with client.producer("in") as producer:
-            work_with(lambda: log.warning("unclosed"))
-            assert has_flushed.wait(60)
-    finally:
-        log.removeHandler(handler)

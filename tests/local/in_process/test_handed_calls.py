@@ -1,7 +1,6 @@
 """Calls that the calling thread hands to a node in its process."""
 
 import errno
-import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -177,27 +176,6 @@ def test_a_request_that_cannot_be_handed_over_is_not_awaited(client, store, monk
         patch.setattr(Latch, "wait", lambda *_: pytest.fail("no response can arrive"))
         with pytest.raises(RecursionError):
             store.load("s")
-
-
-def test_a_new_logging_handler_may_append_while_the_event_loop_logs(store, monkeypatch):
-    logger, written = logging.Logger("program"), []
-
-    class Handler(logging.Handler):
-        def emit(self, record):
-            store.append("log", NewEvent(record.msg, "Logged"))
-            written.append(record.msg)
-
-    def log_and_send(call):
-        if handler.filters:  # otherwise this thread would wait for the handler's lock for ever
-            logger.error("in the loop")
-        send(call)
-
-    send, handler = HandedCall._send, Handler()
-    logger.addHandler(handler)
-    once(monkeypatch, HandedCall, "_send", log_and_send)
-    logger.error("in the program")
-    wait_for("both records", lambda: len(written) == 2)
-    assert written == ["in the program", "in the loop"]
 
 
 @pytest.mark.parametrize("is_direct", [True, False])

@@ -29,7 +29,6 @@ from quorumlog._base.runtime.calling_thread import (
 )
 from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog._base.runtime.cpython import is_subinterpreter
-from quorumlog._base.runtime.log_relay import guard_handlers
 from quorumlog._base.runtime.loop_tasks import LoopTasks
 from quorumlog._base.runtime.loop_thread import LoopPool, LoopThread
 from quorumlog.errors import Closed, QuorumlogError, WrongContext
@@ -244,7 +243,6 @@ class BackgroundLoop:
         running = self._running
         if running is None:
             raise Closed("this client is closed")
-        guard_handlers()
         if running.thread.is_current:
             raise WrongContext(
                 "a synchronous client cannot be used from its own callbacks: use it in another "

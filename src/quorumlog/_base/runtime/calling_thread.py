@@ -16,8 +16,6 @@ from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Generator
 from typing import Final
 
-from quorumlog._base.runtime.log_relay import set_relaying
-
 SIGNAL_CHECK_S: Final = 0.5
 """A calling thread waits in steps of this length. A signal that arrives just before a wait, or in
 another thread, does not interrupt it, and its handler runs only when the main thread does."""
@@ -83,10 +81,9 @@ def hold_up(loop: AbstractEventLoop | None) -> None:
     """Until a call with None, this thread may have a lock for which ``loop`` waits.
 
     The garbage collector can run the program's finalizers meanwhile. They must not wait for that
-    loop, so their calls are refused and their log lines relayed, as in the loop's own thread.
+    loop, so their calls are refused, as in the loop's own thread.
     """
     _this_thread.held_up_loop = loop
-    set_relaying(loop is not None)
 
 
 def holds_up(loop: AbstractEventLoop) -> bool:

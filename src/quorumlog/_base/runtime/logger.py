@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog._base.quoting import escaped
-from quorumlog._base.runtime.log_relay import guard_handlers, is_relaying
 from quorumlog._base.signal_handlers import reraise_interruption
 from quorumlog.errors import QuorumlogError
 
@@ -38,9 +37,8 @@ logging.getLogger(ROOT).addHandler(logging.NullHandler())
 class Logger:
     """Logs events with values, as ``structlog`` loggers do.
 
-    If a handler of the program blocks, so does the caller, except in the threads of clients
-    (``log_relay.py``). Beside ``exc_info``, the value ``describe`` names a function that replaces
-    :func:`error_text`.
+    If a handler of the program blocks, so does the caller. Beside ``exc_info``, the value
+    ``describe`` names a function that replaces :func:`error_text`.
     """
 
     __slots__ = ("_target",)
@@ -141,8 +139,6 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
             # As text, because formatters may print exc_info with local variables, which can contain
             # records.
             record.exc_text = traceback_text(error, describe)
-        if is_relaying():
-            guard_handlers()
         logger.handle(record)
 
 

@@ -9,13 +9,11 @@ The end must not hang a program, so each of its steps has a timeout:
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import closing
 from contextvars import Context
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
 from quorumlog._base.runtime.calling_thread import Latch
-from quorumlog._base.runtime.log_relay import HandlerGuard
 from quorumlog._base.runtime.loop_thread import LoopThread
 from quorumlog._base.runtime.tasks import start_task
 
@@ -37,7 +35,6 @@ class LoopTasks:
         self._ending: asyncio.Task[None] | None = None
         self._ended = Latch()
         self._error: BaseException | None = None
-        self._guard = HandlerGuard()
 
     # -- in any thread --------------------------------------------------------------------------
 
@@ -56,16 +53,14 @@ class LoopTasks:
         If a signal handler interrupts this, the steps continue, and another call waits for them
         instead of running its own ``last``.
         """
-        # The thread may log until it exits, while the caller holds a handler's lock.
-        with closing(HandlerGuard()):
-            self._request_end(last, is_awaited=True)
-            if self.thread.is_current:
-                return  # in a callback or a finalizer: waiting would block the loop
-            has_ended = self._ended.wait(2 * _STEP_TIMEOUT_S)
-            if self._owns_thread:
-                if not has_ended:
-                    self.thread.stop(is_reusable=False)
-                self.thread.join(_STEP_TIMEOUT_S)
+        self._request_end(last, is_awaited=True)
+        if self.thread.is_current:
+            return  # in a callback or a finalizer: waiting would block the loop
+        has_ended = self._ended.wait(2 * _STEP_TIMEOUT_S)
+        if self._owns_thread:
+            if not has_ended:
+                self.thread.stop(is_reusable=False)
+            self.thread.join(_STEP_TIMEOUT_S)
         error, self._error = self._error, None
         if error is not None:
             raise error
@@ -115,7 +110,6 @@ class LoopTasks:
             if self._owns_thread:
                 await self.thread.close_generators()
                 self.thread.stop(is_reusable=is_clean)
-            self._guard.close()
             self._ended.set()
 
     async def _cancel_others(self) -> None:

@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable
-from contextlib import closing
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
@@ -22,7 +21,6 @@ from quorumlog._base.runtime.calling_thread import (
     mark_loop_thread,
 )
 from quorumlog._base.runtime.cpython import is_subinterpreter
-from quorumlog._base.runtime.log_relay import HandlerGuard, relaying
 from quorumlog._base.runtime.program_end import at_program_end
 from quorumlog._base.runtime.tasks import gather
 from quorumlog._base.runtime.unpatched import original
@@ -79,9 +77,7 @@ class LoopThread:
         self._is_reusable = False
         self._generators: WeakSet[AsyncGenerator[Any, Any]] = WeakSet()
         idle_loop = pool.take() if pool else None
-        # asyncio logs here, and a handler would start the client again.
-        with closing(HandlerGuard()), relaying():
-            self.loop = idle_loop or new_event_loop()
+        self.loop = idle_loop or new_event_loop()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
@@ -119,7 +115,6 @@ class LoopThread:
             if isinstance(error, Exception):
                 self.report("an asynchronous generator has failed to close", error)
 
-    @relaying()
     def _run(self) -> None:
         mark_loop_thread()
         _running[self] = os.getpid()

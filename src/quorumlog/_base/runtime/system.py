@@ -619,13 +619,9 @@ class ThreadExecutor:
             self.close()
 
     def _start_thread(self) -> None:
-        from quorumlog._base.runtime.log_relay import is_relaying, relaying
-
         name = f"quorumlog-disk_{len(self._threads)}"
-        # Whoever waits for the thread of this event loop also waits for the new one.
-        work = relaying(is_relaying())(self._work)
         inbox = _Inbox()
-        thread = threading.Thread(target=work, args=[inbox], name=name, daemon=True)
+        thread = threading.Thread(target=self._work, args=[inbox], name=name, daemon=True)
         try:
             thread.start()
         except RuntimeError:  # at a limit of threads, or within `atexit` of Python 3.12

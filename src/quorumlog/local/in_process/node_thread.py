@@ -13,13 +13,12 @@ import asyncio
 import atexit
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack
 from typing import Any, Final
 
 from quorumlog._base.runtime.affinity import at_fork, check_threads
 from quorumlog._base.runtime.background_loop import close_in_subinterpreter
 from quorumlog._base.runtime.cpython import is_subinterpreter
-from quorumlog._base.runtime.log_relay import HandlerGuard
 from quorumlog._base.runtime.loop_tasks import LoopTasks
 from quorumlog._base.runtime.loop_thread import LoopThread
 from quorumlog._base.runtime.tasks import gather
@@ -126,8 +125,7 @@ async def serve_shared(
         _tell_if_alone(nodes)
     node = nodes[key]
     try:
-        with closing(HandlerGuard()):
-            await node.serve(link, client_loop, may_write=may_write, store=store)
+        await node.serve(link, client_loop, may_write=may_write, store=store)
     finally:
         if not node.clients:
             del nodes[key]
