@@ -7,9 +7,9 @@ import pytest
 
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
+from quorumlog.client.blocking.consumer import FillFactor
 from quorumlog.client.consuming import tail
-from quorumlog.client.consuming.budget import Account, Budget
-from quorumlog.client.consuming.rotation import FillFactor, Rotation
+from quorumlog.client.consuming.rotation import ReadyQueue
 from quorumlog.client.producing.identities import SHARED_S
 from quorumlog.client.producing.link import HOLD_S
 from quorumlog.client.producing.partition_sender import STALL_CHECK_S
@@ -277,7 +277,7 @@ async def test_a_checkpoint_takes_one_call_for_each_leader_if_possible(node, cal
 
 def test_a_program_gets_more_records_at_a_time_only_while_it_is_quick(monkeypatch):
     times_s = iter([0, 0.01, 0.02, 0.03, 5, 5.01, 5.02])
-    monkeypatch.setattr("quorumlog.client.consuming.rotation.monotonic", times_s.__next__)
+    monkeypatch.setattr("quorumlog.client.blocking.consumer.monotonic", times_s.__next__)
     factor = FillFactor()
     assert [factor.next(count) for count in [1000] * 6 + [1]] == [1, 2, 4, 4, 1, 2, 1]
 
@@ -298,20 +298,21 @@ async def test_the_error_of_one_listed_partition_names_it_and_a_request_has_a_li
         )
 
 
-def test_the_ready_partition_with_the_oldest_turn_comes_first():
+def test_the_ready_partition_that_was_served_least_recently_comes_first():
     class Reader:
-        pages = ("page",)
-        account = Account(Budget(1, 1, lambda: None))
+        is_ready = False
 
-    rotation = Rotation(head_start=None, on_change=lambda: None)
+    queue = ReadyQueue()
     a, b, c, d = readers = [Reader() for _ in range(4)]
     for reader in readers:
-        rotation.move_to_end(reader)
+        queue.move_to_back(reader)
     for reader in (d, b, a, b):
-        rotation.note_change(reader)
-    assert rotation.ready == [a, b, d]
-    rotation.move_to_end(a)
-    rotation.remove(b)
-    rotation.note_change(b)
-    rotation.note_change(c)
-    assert rotation.ready == [c, d, a]
+        reader.is_ready = True
+        queue.update(reader)
+    assert queue.readers == [a, b, d]
+    queue.move_to_back(a)
+    queue.remove(b)
+    c.is_ready = True
+    queue.update(b)
+    queue.update(c)
+    assert queue.readers == [c, d, a]

@@ -7,11 +7,11 @@ arguments through :func:`argument`, and codecs pass data through :func:`builtin`
 
 import re
 from dataclasses import fields
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from math import isnan
 from operator import index
 from threading import TIMEOUT_MAX
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from quorumlog.errors import InvalidArgument
 
@@ -29,6 +29,8 @@ _ISO: Final = (
     r"(?:[Tt _]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+][\d:]+)?)?"
 )
 """Not compiled here, which would take every program two milliseconds."""
+
+_MAX_OFFSET_DIGITS: Final = 19
 
 
 def builtin(value: Any) -> Any:
@@ -204,6 +206,30 @@ def _numpy_kind(value: Any) -> str | None:
     if getattr(value, "shape", None) != ():
         return None
     return getattr(getattr(value, "dtype", None), "kind", None)
+
+
+def start_of(
+    text: str, zone: tzinfo | None = None
+) -> Literal["earliest", "latest"] | int | datetime:
+    """Parse ``earliest``, ``latest``, an offset, or an ISO 8601 time. Raises InvalidArgument.
+
+    Args:
+        zone: the time zone for times that have none. None: the local time zone.
+    """
+    if text == "earliest":
+        return "earliest"
+    if text == "latest":
+        return "latest"
+    # No offset has more digits, and Python refuses to parse numbers with thousands of digits.
+    if text.isascii() and text.isdigit() and len(text) <= _MAX_OFFSET_DIGITS:
+        return int(text)
+    try:
+        time = parse_iso(text)
+        return time.replace(tzinfo=time.tzinfo or zone).astimezone()
+    except (ValueError, OverflowError):  # OverflowError: the local time is after the year 9999
+        raise InvalidArgument(
+            f"{text!r} is not earliest, latest, an offset, or a time like 2026-01-31T12:00Z"
+        ) from None
 
 
 def parse_iso(text: str) -> datetime:

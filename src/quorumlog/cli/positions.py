@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from quorumlog._base.scalars import parse_iso
+from quorumlog._base.scalars import parse_iso, start_of
 from quorumlog.cli.output import local_time
-from quorumlog.client.consuming.starts import start_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import Start
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.client.consuming.reader_state import ReaderState
+from quorumlog.client.consuming.reader import ReaderState
 from quorumlog.errors import InvariantViolation
 from support.coordinators import on_nodes
 from support.group_members import fill
@@ -13,7 +13,7 @@ from support.waiting import until
 async def test_a_reader_that_has_ended_or_failed_cannot_read_again(cluster, client):
     await fill(client, "in", 1, 2)
     async with client.consumer("in", follow=False) as bounded, client.consumer("in") as following:
-        ended, cancelled = bounded._readers[0], following._readers[0]
+        ended, cancelled = (each._mode.reader_at("in", 0) for each in (bounded, following))
         await until(lambda: ended.ended and cancelled._state is ReaderState.ON_SHARED_STREAM)
     for reader, state in ((ended, ReaderState.ENDED), (cancelled, ReaderState.FAILED)):
         with pytest.raises(InvariantViolation, match=f"from {state.name} to CATCHING_UP"):

@@ -182,7 +182,7 @@ def test_heartbeats_do_not_pile_up_for_a_consumer_that_does_not_read():
         async with client.producer(TOPIC) as producer:
             await producer.send(b"a", partition=0)
         await asyncio.sleep(21)
-        (reader,) = consumers[0]._readers.values()
+        reader = consumers[0]._mode.reader_at(TOPIC, 0)
         assert [page.is_finished for page in reader.pages] == [True, False]
         assert (await anext(consumers[0])).value == b"a"
         await deliver(client, consumers, b"b")

@@ -67,7 +67,7 @@ async def test_a_topic_is_deleted_and_created_again_while_its_record_is_processe
         await expect(consumers, ("in.a", 0))
         await client.delete_topic("in.a")
         await expect(consumers)
-        assert (consumers[0].partitions, consumers[1].assignment) == ({}, [])
+        assert [each.assignment for each in consumers] == [[], []]
         for consumer in consumers:
             consumer.resume("in.a", 0)
 

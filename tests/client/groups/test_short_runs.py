@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from quorumlog.client.consuming.head_start import HEAD_START_S
 from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.rotation import HEAD_START_S
 from quorumlog.server.broker.tables import NodeTables
 from support.coordinators import on_nodes
 from support.group_members import fill, send

@@ -46,6 +46,11 @@ class Position:
     def __init__(self, start: int) -> None:
         self.returned = self.processed = start
 
+    def mark_processed(self) -> int:
+        """The program asks for more. Returns the position."""
+        self.processed = returned = self.returned
+        return returned
+
 
 class CursorPage(ABC, Generic[T]):
     """Items that have arrived together. The page is finished when ``position`` reaches ``end``.
@@ -69,6 +74,10 @@ class CursorPage(ABC, Generic[T]):
     @property
     def is_finished(self) -> bool:
         return self.position.returned >= self.end
+
+    def drop_decoded(self) -> None:
+        """Free the decoded items. They are decoded again when they are needed."""
+        self.rest = NO_ITEMS
 
     @abstractmethod
     def decode(self, start: int) -> Items[T]:

@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from math import inf
+from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, cast, overload
 
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.checks import number_of_seconds
@@ -24,7 +26,7 @@ from quorumlog._shared.handlers.defaults import (
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.consumer import ArrowStream, AsyncConsumer, in_time, record_limit
-from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
+from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.consuming.standalone import StandaloneMode
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
@@ -36,6 +38,9 @@ if TYPE_CHECKING:
 
     from quorumlog.client.blocking.group_consumer import GroupTransaction
     from quorumlog.client.groups.consumer import GroupMode
+
+_MAX_FILL_FACTOR: Final = 4
+_QUICK_FILL_S: Final = 0.05
 
 
 class Batches(Generic[V]):
@@ -527,6 +532,26 @@ class Consumer(Generic[V]):
 def _seconds(timeout_s: Any) -> Any:
     """A timeout that was computed from a deadline may be negative."""
     return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
+
+
+class FillFactor:
+    """How many times ``FILL_RECORDS`` and ``max_bytes`` a synchronous consumer takes for one change
+    of threads.
+
+    A change costs as much as a hundred records. So a program that finishes its pages within
+    milliseconds gets more at a time, which does not delay other partitions noticeably.
+    """
+
+    def __init__(self) -> None:
+        self._factor = 1
+        self._asked_s = -inf
+
+    def next(self, last_count: int) -> int:
+        """Call this whenever the program asks for more pages, after ``last_count`` records."""
+        before_s, self._asked_s = self._asked_s, monotonic()
+        is_quick = last_count >= FILL_RECORDS and self._asked_s - before_s < _QUICK_FILL_S
+        self._factor = min(2 * self._factor, _MAX_FILL_FACTOR) if is_quick else 1
+        return self._factor
 
 
 class _StandaloneCalls:

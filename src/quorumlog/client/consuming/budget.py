@@ -149,7 +149,7 @@ class Account:
     Attributes:
         held_bytes: the memory of its pages.
         ready_bytes: the size of those pages that no cursor has had. The reader keeps it.
-        has_head_start: its first records do not wait for room (``head_start.py``).
+        has_head_start: its first records do not wait for room (``HeadStart``).
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -226,6 +226,9 @@ class Account:
         budget._released_bytes += size_bytes
         if budget._is_exhausted or self.is_paused:
             budget._grant()
+
+    def set_head_start(self, has_head_start: bool) -> None:
+        self.has_head_start = has_head_start
 
     def set_paused(self, is_paused: bool, by: Pauser = "program") -> None:
         self.pausers = self.pausers | {by} if is_paused else self.pausers - {by}

@@ -6,10 +6,12 @@ starts with a read, and outlives it only to follow the log, or to fetch ahead in
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from quorumlog._base.runtime.tasks import Tasks, Wakeup
 from quorumlog.client.consuming.budget import Budget
@@ -21,13 +23,15 @@ from quorumlog.client.consuming.reader import (
     ReaderOptions,
     ReaderServices,
 )
-from quorumlog.client.consuming.turns import Turns
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
+from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.log.key_index.search import Searcher
 from quorumlog.protocol.topic_id import TopicId
+
+T = TypeVar("T")
 
 LINGER_S: Final = 10.0
 """What runs for a reader ends if that has not come back for this time: it may have been dropped."""
@@ -35,6 +39,36 @@ LINGER_S: Final = 10.0
 _FIRST_FETCH_BYTES: Final = 16 * 1024
 """Each fetch is four times as large as the one before. So a program that takes a few events does
 not wait for thousands, as the eventsourcing library does with each query."""
+
+_MAX_CALLS: Final = 32
+
+
+class CallLimit:
+    """Limits the calls that the readers of one topic have in flight.
+
+    Thousands of subscriptions can begin at once. Without a limit, their calls would all time out
+    together, and be retried together.
+    """
+
+    def __init__(self) -> None:
+        self._free = asyncio.Semaphore(_MAX_CALLS)
+        self._failure: QuorumlogError | None = None
+
+    async def run(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Make ``call`` when fewer than the limit are in flight.
+
+        If a call finds no leader within its time limit, those that were waiting fail with its
+        error. Otherwise each would wait for a whole time limit of its own, one after the other.
+        """
+        earlier = self._failure
+        async with self._free:
+            if self._failure is not None and self._failure is not earlier:
+                raise copy(self._failure)
+            try:
+                return await call()
+            except (Unavailable, OutcomeUnknown) as error:
+                self._failure = copy(error)
+                raise
 
 
 class EventTopic(NamedTuple):
@@ -45,7 +79,7 @@ class EventTopic(NamedTuple):
     services: ReaderServices
     fetches: FetchCalls
     tasks: Tasks
-    turns: Turns
+    call_limit: CallLimit
     timeout_s: float
 
 
@@ -146,14 +180,14 @@ class PullReader:
         if reader is not None and not reader.has_news:
             # A silent stream does not show that nothing was committed.
             ask = partial(topic.fetches.end, topic.name, EVENT_PARTITION, topic.id)
-            end = await topic.turns.run(ask)
+            end = await topic.call_limit.run(ask)
             if end == offset:
                 return None
             if end < offset:
                 end = None  # the fetch raises the error
         if reader is not None and reader.has_news:
             return reader
-        return await topic.turns.run(partial(self._fetch, offset, end))
+        return await topic.call_limit.run(partial(self._fetch, offset, end))
 
     async def _fetch(self, offset: int, end: int | None) -> PartitionReader[bytes] | None:
         if self.followers is not None and end is not None:

@@ -7,7 +7,6 @@ pass them.
 
 It reads a backlog with calls that never wait at the end of the log, each within an allowance of the
 consumer's budget (``budget.py``). At the end it waits on the node's shared stream (``tail.py``).
-``reader_state.py`` has its states.
 
 Consumers use it, and so do the reads and subscriptions of event stores (``pull_reader.py``).
 """
@@ -18,6 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic
@@ -31,7 +31,6 @@ from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
 from quorumlog.client.consuming.fetch_calls import fetch_request, losses_in
 from quorumlog.client.consuming.fetch_response import VIEWED_RESPONSE
-from quorumlog.client.consuming.reader_state import ReaderState, check_transition
 from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
@@ -44,6 +43,7 @@ from quorumlog.codec import Codec
 from quorumlog.errors import (
     Closed,
     Corrupt,
+    InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -134,6 +134,55 @@ class ReaderOptions(Generic[V]):
     events: EventReads | None = None
 
 
+class ReaderState(Enum):
+    """The states of a ``PartitionReader``::
+
+        CREATED --> FINDING_LEADER --> CATCHING_UP <--> ON_SHARED_STREAM
+                         ^                  ^                  | refused
+                         |                  +--------> ON_OWN_STREAM
+                    BACKING_OFF <-- a failed call or stream
+
+    A reader that falls behind on a stream catches up again, because only those calls wait for room
+    in the consumer's budget. A ``seek`` replaces the reader, so ``ENDED`` and ``FAILED`` are final.
+    """
+
+    CREATED = "its task has not begun"
+    FINDING_LEADER = "it looks up the leader of its partition"
+    CATCHING_UP = "it reads a backlog, or polls a follower"
+    ON_SHARED_STREAM = "it waits for records on the client's Tail stream to the node"
+    ON_OWN_STREAM = "it waits for records with Consume"
+    BACKING_OFF = "an attempt has failed, and it waits before the next one"
+    ENDED = "it has fetched all records up to its end"
+    FAILED = "it has a final error, or was cancelled"
+
+
+_AFTER_READING: Final = {ReaderState.BACKING_OFF, ReaderState.ENDED, ReaderState.FAILED}
+_TRANSITIONS: Final[dict[ReaderState, set[ReaderState]]] = {
+    ReaderState.CREATED: {ReaderState.FINDING_LEADER, ReaderState.ENDED, ReaderState.FAILED},
+    ReaderState.FINDING_LEADER: {
+        ReaderState.CATCHING_UP,
+        ReaderState.ON_SHARED_STREAM,  # one of many readers begins there
+        ReaderState.BACKING_OFF,
+        ReaderState.FAILED,
+    },
+    ReaderState.CATCHING_UP: {
+        ReaderState.ON_SHARED_STREAM,
+        ReaderState.ON_OWN_STREAM,
+        ReaderState.FINDING_LEADER,  # the leader came into doubt during a wait for the budget
+        *_AFTER_READING,
+    },
+    ReaderState.ON_SHARED_STREAM: {
+        ReaderState.CATCHING_UP,
+        ReaderState.ON_OWN_STREAM,
+        *_AFTER_READING,
+    },
+    ReaderState.ON_OWN_STREAM: {ReaderState.CATCHING_UP, *_AFTER_READING},
+    ReaderState.BACKING_OFF: {ReaderState.FINDING_LEADER, ReaderState.FAILED},
+    ReaderState.ENDED: set(),
+    ReaderState.FAILED: set(),
+}
+
+
 class PartitionReader(Generic[V]):
     """The reader of one partition for one consumer.
 
@@ -141,6 +190,7 @@ class PartitionReader(Generic[V]):
     called with each reported number of partitions of the topic.
 
     Attributes:
+        high_watermark: the last one that is known, for the lag.
         position: only the consumer's cursor moves it. A ``seek`` replaces the reader.
         pages: each stays here until the position has passed it.
         account: its part of ``budget``. The consumer closes it when it drops the reader.
@@ -157,13 +207,14 @@ class PartitionReader(Generic[V]):
         budget: Budget,
         on_ready: "Callable[[PartitionReader[V]], None]",
         on_partitions: Callable[[int], None] | None = None,
+        high_watermark: int = 0,
     ) -> None:
         self.partition = partition
         self._state = ReaderState.CREATED
         if options.end is not None and offset >= options.end:
             self._enter(ReaderState.ENDED)
         self.error: QuorumlogError | None = None
-        self.high_watermark = 0
+        self.high_watermark = high_watermark
         self.position = Position(offset)
         self.pages: deque[RecordPage[V]] = deque()
         self.account = Account(budget)
@@ -205,8 +256,8 @@ class PartitionReader(Generic[V]):
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     def successor_at(self, offset: int) -> "PartitionReader[V]":
-        """Return a new reader of the same partition."""
-        return PartitionReader(
+        """Return a new reader of the same partition, which is paused if this one is."""
+        successor = PartitionReader(
             self.topic,
             self.topic_id,
             self.partition,
@@ -216,10 +267,17 @@ class PartitionReader(Generic[V]):
             self._budget,
             self._on_ready,
             self._on_partitions,
+            self.high_watermark,
         )
+        for pauser in self.account.pausers:
+            successor.account.set_paused(True, pauser)
+        return successor
 
     def _enter(self, state: ReaderState) -> None:
-        check_transition(self._state, state)
+        if state not in _TRANSITIONS[self._state]:
+            raise InvariantViolation(
+                f"a partition reader cannot go from {self._state.name} to {state.name}"
+            )
         self._state = state
 
     def _fail(self, error: QuorumlogError) -> None:
@@ -230,6 +288,11 @@ class PartitionReader(Generic[V]):
     @property
     def ended(self) -> bool:
         return self._state is ReaderState.ENDED
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it has a page or an error for the program."""
+        return bool(self.pages) or self.error is not None
 
     @property
     def _has_read(self) -> bool:
@@ -289,9 +352,12 @@ class PartitionReader(Generic[V]):
             self._losses = losses_in(listed)
             self._losses_known_to = listed.high_watermark
 
-    def note_delivered(self, page: RecordPage[V]) -> None:
-        """A cursor gets ``page`` for the first time. Count it, and make room for the next."""
-        page.is_delivered = True
+    def deliver(self, page: RecordPage[V]) -> int:
+        """A cursor gets ``page``. The first time, count it, and make room for the next. Returns an
+        upper bound of its records that the program has not got."""
+        if page.is_delivered:
+            return page.remaining_count
+        page.mark_delivered()
         self.account.ready_bytes -= page.size_bytes
         if self._metrics is not None:
             self._metrics.consumed(self.topic, page.remaining_count, page.size_bytes)
@@ -300,6 +366,16 @@ class PartitionReader(Generic[V]):
                 with hooks.tracer.receive(self.topic, self.partition, self.options.group) as span:
                     span.received([batch])
         self._resume()
+        return page.count
+
+    def drop_decoded(self) -> None:
+        """Free the decoded records of a paused partition, which the budget does not count."""
+        if self.pages:
+            self.pages[0].drop_decoded()
+
+    def rewind_closed(self, offset: int) -> None:
+        """Move the position back after the consumer has closed, when no successor could read."""
+        self.position.returned = offset
 
     def pass_to(self, offset: int) -> None:
         """Without a cursor: the records before ``offset`` are taken. Drop their pages, and move the

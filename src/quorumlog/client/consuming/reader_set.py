@@ -1,4 +1,4 @@
-"""The running readers of a consumer, with or without a group: their tasks, turns and pauses."""
+"""The running readers of a consumer, with or without a group: their tasks, order and pauses."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
-from quorumlog.client.consuming.rotation import Rotation
+from quorumlog.client.consuming.rotation import ReadyQueue, Rotation
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.types import V
 
@@ -31,7 +31,8 @@ class ReaderSet(Generic[K, V]):
         """``on_moved`` is called when a partition has got a new reader."""
         self._readers: dict[K, PartitionReader[V]] = {}
         self.readers: Mapping[K, PartitionReader[V]] = self._readers
-        self.rotation: Rotation[V] = Rotation(wakeup.head_start, wakeup.notify)
+        self._queue: ReadyQueue[V] = ReadyQueue()
+        self.rotation = Rotation(self._queue, wakeup.head_start)
         self._reading: dict[K, asyncio.Task[None]] = {}
         self._wakeup = wakeup
         self._tasks = tasks
@@ -39,23 +40,31 @@ class ReaderSet(Generic[K, V]):
         self._on_moved = on_moved
 
     def add(self, reader: PartitionReader[V]) -> None:
-        """Give a new partition the last turn. It is read after :meth:`start`."""
+        """Add a partition behind the others. It is read after :meth:`start`."""
         self._readers[self._key_of(reader)] = reader
-        self.rotation.move_to_end(reader)
+        self._queue.move_to_back(reader)
 
     def start(self, key: K) -> None:
         self._reading[key] = self._readers[key].start(self._tasks)
 
     def remove(self, key: K) -> None:
         self._stop(key)
-        self.rotation.remove(self._readers.pop(key))
+        reader = self._readers.pop(key)
+        self._queue.remove(reader)
+        reader.account.close()
+
+    def note_change(self, reader: PartitionReader[V]) -> None:
+        """``reader`` has a new page, a changed error or its end. It may have been removed."""
+        self._queue.update(reader)
+        self._wakeup.notify()
 
     def move(self, key: K, offset: int) -> None:
-        """Drop the pages of a partition, and read it from ``offset``. It keeps its turn."""
+        """Drop the pages of a partition, and read it from ``offset``. It keeps its place."""
         self._stop(key)
         old = self._readers[key]
         new = self._readers[key] = old.successor_at(offset)
-        self.rotation.replace(old, new)
+        self._queue.replace(old, new)
+        old.account.close()
         self.start(key)
         if self._on_moved is not None:
             self._on_moved(key)
@@ -107,13 +116,21 @@ class ReaderSet(Generic[K, V]):
         if key in self._readers:
             self._readers[key].account.set_paused(is_stalled, by="work")
 
+    def failed_reader(self) -> PartitionReader[V] | None:
+        """The first reader that has only an error left for the program."""
+        for reader in self._queue.readers:
+            if not (reader.pages or reader.account.is_paused):
+                return reader
+        return None
+
     def next_pages(
         self, max_records: int, max_bytes: int, withheld: Collection[object] = ()
     ) -> list[RecordPage[V]]:
         """Return the next pages that have arrived, except those of the partitions ``withheld``."""
         wakeup = self._wakeup
         if wakeup.budget.has_surplus:  # other partitions need the memory of the paused ones
-            for reader in self.rotation.paused_readers():
+            paused = [each for each in self._queue.readers if each.account.is_paused and each.pages]
+            for reader in paused:
                 self.move(self._key_of(reader), reader.next_offset)
         held_back: Collection[object] = () if wakeup.work is None else wakeup.work.held_back
         if withheld:

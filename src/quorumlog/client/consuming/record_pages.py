@@ -68,6 +68,9 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         """An upper bound of the records that were not returned."""
         return min(self.count, self.end - self.position.returned)
 
+    def mark_delivered(self) -> None:
+        self.is_delivered = True
+
     def decode(self, start: int) -> Items[ConsumedRecord[V]]:
         page, codec = self.page, self.codec
         if codec is None and page.is_lone:

@@ -24,9 +24,8 @@ from quorumlog._base.runtime.backoff import Backoff
 from quorumlog._base.runtime.tasks import Tasks, Wakeup, start_task
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.follower_reads import FollowerReads
-from quorumlog.client.consuming.pull_reader import LINGER_S, EventTopic, PullReader
+from quorumlog.client.consuming.pull_reader import LINGER_S, CallLimit, EventTopic, PullReader
 from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
-from quorumlog.client.consuming.turns import Turns
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
@@ -348,14 +347,14 @@ class Feeds:
         self._tasks = tasks
         self._timeout_s = timeout_s
         self._feeds: dict[tuple[TopicId, bool], Feed] = {}
-        self._turns: WeakValueDictionary[TopicId, Turns] = WeakValueDictionary()
+        self._call_limits: WeakValueDictionary[TopicId, CallLimit] = WeakValueDictionary()
 
     def topic(self, name: str, topic_id: TopicId) -> EventTopic:
-        """All readers of a topic share its turns. Only calls that the node answers at once take
-        one, because one that waits would keep it too long."""
-        turns = self._turns.setdefault(topic_id, Turns())
+        """All readers of a topic share its ``CallLimit``. Only calls that the node answers at once
+        count against it, because one that waits would hold up the others."""
+        limit = self._call_limits.setdefault(topic_id, CallLimit())
         return EventTopic(
-            name, topic_id, self._services, self._fetches, self._tasks, turns, self._timeout_s
+            name, topic_id, self._services, self._fetches, self._tasks, limit, self._timeout_s
         )
 
     def join(
@@ -372,8 +371,8 @@ class Feeds:
             del self._feeds[topic.id, allow_follower]
             task.cancel()
 
-        # With turns of its own, or all slots would wait behind the readers that catch up.
-        feed = Feed(topic._replace(turns=Turns()), allow_follower, stop)
+        # With a limit of its own, or all slots would wait behind the readers that catch up.
+        feed = Feed(topic._replace(call_limit=CallLimit()), allow_follower, stop)
         task = self._tasks.start(feed.run(), f"feed of {topic.name}")
         task.add_done_callback(lambda _: feed.end(Closed("this client is closed")))
         return feed

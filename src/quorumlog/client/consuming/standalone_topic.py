@@ -183,11 +183,11 @@ class StandaloneTopic(Generic[V]):
                 self._options.codec,
             ),
             self._wakeup.budget,
-            self.readers.rotation.note_change,
+            self.readers.note_change,
             self._update_partition_count,
+            self._listed_ends[partition],
         )
         self._began_at[partition] = offset
-        reader.high_watermark = self._listed_ends[partition]  # for the lag before its first call
         self.readers.add(reader)
         self.readers.start(partition)
 
@@ -300,7 +300,7 @@ class StandaloneTopic(Generic[V]):
         reader = self.reader_of(partition)
         first = self._committable(partition, reader.next_offset)
         if self._is_closed:
-            reader.position.returned = first
+            reader.rewind_closed(first)
         elif first < reader.next_offset:
             self.readers.move(partition, first)
 
@@ -373,7 +373,7 @@ class StandaloneTopic(Generic[V]):
         """Return the next pages that have arrived. Raises as iterating does."""
         if pages := self.readers.next_pages(max_records, max_bytes):
             return pages
-        if (failed := self.readers.rotation.failed_reader()) is not None:
+        if (failed := self.readers.failed_reader()) is not None:
             failed.raise_error()
         if self._error is not None:
             hooks.tracer.receive(self.name, None).end(self._error)

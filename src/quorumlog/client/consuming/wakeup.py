@@ -4,8 +4,8 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.client.consuming.budget import Budget
-from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import RecordCursor
+from quorumlog.client.consuming.rotation import HeadStart
 from quorumlog.client.consuming.stream_progress import StreamProgress
 from quorumlog.errors import WrongContext
 
@@ -17,8 +17,7 @@ class Wakeup:
     """Lets one task wait until a reader has a page, an error or its end.
 
     Attributes:
-        head_start: decides which partition gets the first turn, among all readers that this task
-            waits for. A *reader* fetches one partition.
+        head_start: decides which of the readers that this task waits for is served first.
         budget: the memory of these readers.
         cursor: the pages from which that task takes its records.
         streams: how far its Arrow streams are.

@@ -44,7 +44,7 @@ async def open_reader(
 ) -> "AsyncTopicReader":
     """The reader adds the offsets that it returns to ``seen``, and ends when ``closed`` is set."""
     source = client._feeds.topic(topic, parse_topic_id(topic_id))
-    found = await source.turns.run(
+    found = await source.call_limit.run(
         partial(source.fetches.list_offsets, topic, EVENT_PARTITION, start, source.id)
     )
     losses = losses_in(found)
@@ -258,7 +258,7 @@ class AsyncTopicReader:
         """
         if offset - self.offset >= LOSS_JUMP:
             topic = self._topic
-            self.losses = await topic.turns.run(
+            self.losses = await topic.call_limit.run(
                 partial(topic.fetches.lost_offsets, topic.name, EVENT_PARTITION, topic.id)
             )
             check_position(self.offset, self.losses)

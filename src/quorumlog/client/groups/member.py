@@ -754,7 +754,7 @@ class Member(Generic[V]):
             return True
         if self._rebalance is not None:
             return None
-        failed = self._readers.rotation.failed_reader()
+        failed = self._readers.failed_reader()
         if failed is not None and failed.error is not None:
             if not self._finder.drops(failed.topic, failed.error):
                 failed.raise_error()
@@ -854,7 +854,7 @@ class Member(Generic[V]):
             self.services.readers,
             options if self._ends is None else replace(options, end=self._ends.of(place)),
             self.wakeup.budget,
-            self._readers.rotation.note_change,
+            self._readers.note_change,
         )
 
     def _read(self, owned: Owned) -> None:

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import unquote_to_bytes
 
-from quorumlog.client.consuming.starts import start_of
+from quorumlog._base.scalars import start_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_name
 from quorumlog.server.http.json_input import documents
