@@ -10,8 +10,8 @@ The coordinator appends :func:`writes` after each change, and the next coordinat
 - ``KAFKA_GENERATION`` and ``KAFKA_TYPE``: the number of the last rebalance, and the type of the
   members, such as "consumer". These two stay when the group is empty.
 - ``KAFKA_MEMBERS``: all members with their subscriptions and assignments, as JSON.
-- ``KAFKA_MEMBER`` and an id: one member, in the form of the native members,
-  so that the same tools show both kinds.
+- ``KAFKA_MEMBER`` and an id: one member, in the form of native members, so that the same tools show
+  both kinds.
 
 A group that the node assigns has other values in the last two (``seats.py``).
 """
