@@ -1,4 +1,4 @@
-"""The commands for backups of topics in object storage, with real nodes, S3 and release 0.3."""
+"""The commands for backups of topics in object storage, with real nodes, S3 and old releases."""
 
 import re
 import shlex
@@ -17,7 +17,7 @@ from support.command_line import environment_for
 from support.forked_command import run_forked
 from support.s3_server import running_s3
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_3, RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -158,3 +158,22 @@ def test_backups_with_release_0_3_say_what_they_lack(tmp_path):
         shutil.rmtree(folder)
     with started([output], {}) as (client, _):
         assert values_of(client, "t") == VALUES
+
+
+@pytest.mark.parametrize("level", ["0.2", "0.3"])
+def test_a_cluster_of_release_0_8_at_a_low_level_is_backed_up_and_restored(tmp_path, level):
+    settings = {"QUORUMLOG_INITIAL_FEATURE_LEVEL": level} | environment_of(RELEASE_0_8)
+    location = tmp_path / "backups"
+    with LocalCluster(tmp_path, 1, settings) as old, Client(*old.servers) as client:
+        client.create_topic("t", 1, config={"key_index": True})
+        with client.producer("t") as producer:
+            producer.send_many([(b"key", each) for each in VALUES])
+        output = command(f"cluster backup {location}", servers=old.servers)
+        if level == "0.2":
+            assert "has not stored the time of this backup" in output
+        else:
+            command(f"topic restore t {location} --as copy", servers=old.servers)
+            assert values_of(client, "copy") == VALUES
+    with started([command(f"cluster restore {location} {tmp_path}/new/data")], {}) as (client, _):
+        assert values_of(client, "t") == VALUES
+        assert client.cluster_status().feature_level == "0.6"
