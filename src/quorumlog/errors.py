@@ -533,10 +533,7 @@ class NotLeader(Unavailable):
 
 class Overloaded(Unavailable):
     """A limit of concurrent work or of memory is reached, and the call had no effect. Back off, and
-    make fewer calls at once.
-
-    For appends and table writes, ``except OutcomeUnknown`` catches it too, so catch it first.
-    """
+    make fewer calls at once."""
 
     reason = "OVERLOADED"
     _signals_overload = True

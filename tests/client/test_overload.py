@@ -10,6 +10,7 @@ from quorumlog import OutcomeUnknown, Overloaded, Unavailable
 from quorumlog._base.runtime.admission import AdmissionControl
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
+from quorumlog.client.producing import deduplication
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import TABLES_SERVICE
@@ -173,12 +174,29 @@ async def test_a_node_that_refuses_all_work_keeps_locks_and_members(cluster, cli
         for write in (partial(table.put, "k", b"w"), partial(store.append, "s", NewEvent(2, "E"))):
             with pytest.raises(Overloaded, match="nothing was written") as raised:
                 await write()
-            assert isinstance(raised.value, OutcomeUnknown)  # as in release 0.6
+            assert not isinstance(raised.value, OutcomeUnknown)
         await client.cluster_status()
         monkeypatch.undo()
         assert (await client.group("g").describe()).members == before.members != ()
     assert (await table.get("k")).value == b"v"
     assert (await store.load("s")).version == 0
+
+
+@on_nodes(1)
+async def test_overload_does_not_deny_the_earlier_batches_of_a_call(cluster, client, monkeypatch):
+    append_batch = deduplication._append_batch
+
+    async def append_and_overload(*arguments):
+        appended = await append_batch(*arguments)
+        stop_admitting(monkeypatch)
+        return appended
+
+    await client.create_topic("in")
+    monkeypatch.setattr(deduplication, "_append_batch", append_and_overload)
+    with pytest.raises(OutcomeUnknown) as raised:
+        await client.append_once("in", {str(number): b"" for number in range(501)}, window_s=60)
+    assert not isinstance(raised.value, Overloaded)
+    assert isinstance(raised.value.__cause__, Overloaded)
 
 
 @on_nodes(3)

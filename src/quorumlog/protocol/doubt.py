@@ -66,15 +66,12 @@ def not_sent(message: str) -> Unavailable:
     return error
 
 
-class WriteOverloaded(Overloaded, OutcomeUnknown):
-    """The write has had no effect. Programs for release 0.6 catch it as OutcomeUnknown."""
-
-
 def unserved_write(doubtful: str, error: Unavailable) -> QuorumlogError:
-    """The error for an append or a table write that no leader has taken in time. No attempt
-    has had an effect, but programs expect OutcomeUnknown, whose message is ``doubtful``."""
+    """The error for an append or a table write that no leader has taken in time. ``doubtful`` is
+    the message of OutcomeUnknown. The caller's ``Doubt`` replaces an Overloaded that would deny an
+    earlier attempt."""
     if isinstance(error, Overloaded):
-        refusal = WriteOverloaded(f"nothing was written: {error}")
+        refusal = Overloaded(f"nothing was written: {error}")
         refusal.is_definite = True
         return refusal
     return OutcomeUnknown(f"{doubtful}: {error}")
