@@ -11,7 +11,7 @@ from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.kafka.batches import incoming, outgoing
-from support.kafka_batches import CODECS, TIME_MS, Sent, built, finished, repaired
+from support.kafka_batches import CODECS, TIME_MS, TRANSLATED, Sent, built, finished, repaired
 
 _LIMITS: Final = Limits(max_record_bytes=9000, max_batch_bytes=64 * 1024)
 
@@ -34,7 +34,7 @@ def _columns(batch: Batch) -> list[list[object]]:
 def _check_batch(data: bytes) -> None:
     """A batch that keeps its body is accepted, refused and read as one that is translated."""
     try:
-        plain = _stored(data, incoming.Form(keeps_body=False, method=0))
+        plain = _stored(data, TRANSLATED)
     except QuorumlogError as expected:
         try:
             _stored(data, incoming.AS_SENT)
@@ -52,9 +52,7 @@ def _check_batch(data: bytes) -> None:
         for batch in (plain, kept):
             fetched, end = _fetched(batch)
             expect(end == count, "consumers get all offsets")
-            again = finished(
-                incoming.draft_of(fetched, Limits(), incoming.Form(keeps_body=False, method=0))
-            )
+            again = finished(incoming.draft_of(fetched, Limits(), TRANSLATED))
             expect(again.record_count == count, "consumers get all records")
     except QuorumlogError as error:
         raise WrongResult(f"an accepted batch is valid, but: {error}") from error

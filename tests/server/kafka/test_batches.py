@@ -43,6 +43,7 @@ from sim.storage.keyed import KeyedLog
 from support.kafka_batches import (
     CODECS,
     TIME_MS,
+    TRANSLATED,
     Sent,
     batches_in,
     built,
@@ -66,18 +67,14 @@ RECORDS = st.builds(
 )
 
 
-EVERY_FORM = pytest.mark.parametrize(
-    "form", [incoming.PLAIN, incoming.AS_SENT], ids=["plain", "sent"]
-)
+EVERY_FORM = pytest.mark.parametrize("form", [TRANSLATED, incoming.AS_SENT], ids=["plain", "sent"])
 
 
-def drafting(
-    batch, record_bytes=MAX_RECORD_BYTES, batch_bytes=MAX_BATCH_BYTES, form=incoming.PLAIN
-):
+def drafting(batch, record_bytes=MAX_RECORD_BYTES, batch_bytes=MAX_BATCH_BYTES, form=TRANSLATED):
     return incoming.draft_of(batch, Limits(record_bytes, batch_bytes), form)
 
 
-def drafted(batch, record_bytes=MAX_RECORD_BYTES, batch_bytes=MAX_BATCH_BYTES, form=incoming.PLAIN):
+def drafted(batch, record_bytes=MAX_RECORD_BYTES, batch_bytes=MAX_BATCH_BYTES, form=TRANSLATED):
     draft = finished(drafting(batch, record_bytes, batch_bytes, form))
     plain = decompress(draft.body, draft.codec)
     Limits(record_bytes, batch_bytes).checked(Draft.of(plain, draft.record_count))
@@ -261,7 +258,7 @@ def test_no_damage_within_a_run_of_similar_records_is_overlooked(key, value_byte
         # The first bytes of a record, and the last one of the record before it.
         at = len(built(records[: rng.randrange(1, 99)])) + rng.randrange(-1, 7)
         damaged = changed(batch, at, bytes([batch[at] ^ rng.choice([1, 2, 0x80])]))
-        assert outcome(damaged, incoming.AS_SENT) == outcome(damaged, incoming.PLAIN)
+        assert outcome(damaged, incoming.AS_SENT) == outcome(damaged, TRANSLATED)
 
 
 def test_the_largest_time_and_the_attributes_of_a_broker_are_corrected():
