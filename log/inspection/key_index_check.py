@@ -67,7 +67,7 @@ def check_key_index(
     compares = with_records and report.segments and not (is_damaged or report.counts.unchecked)
     try:
         stamps = _stamps_of(disk, files)
-        if not stamps or disk.exists(files.sqlite):
+        if not stamps or files.has_sqlite():
             return []
         try:
             with closing(InspectedStore(ReadOnlyDisk(disk), files.runs, files.runs)) as store:

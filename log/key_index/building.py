@@ -10,8 +10,9 @@ from typing import Final
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Kind
-from quorumlog.log.key_index.files import IndexFiles, new_index
-from quorumlog.log.key_index.store import Conversion, DamagedIndex
+from quorumlog.log.key_index.files import IndexFiles
+from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
@@ -36,22 +37,22 @@ def has_versions(log: Log) -> bool:
 def build_key_index(log: Log, files: IndexFiles) -> None:
     """Create or complete the index of ``log``. Blocks. No batch of the log may be truncated later.
 
-    The log is usable without an index. So a failure only logs a warning and removes its files.
+    The log is usable without an index. So a failure only logs a warning and removes its files,
+    unless they have an index of release 0.6 or earlier, which the next opening converts.
     """
     try:
         store = files.open()
-        with closing(new_index(log, store)) as index:
+        with closing(KeyIndex(log, store)) as index:
             index.open()
             index.advance(log.last_index)
-            # A conversion is left to the node, which serves meanwhile.
-            if not isinstance(store, Conversion):
-                store.flush()
-                while store.needs_maintenance(0):
-                    store.maintain(0)
+            store.flush()
+            while store.needs_maintenance(0):
+                store.maintain(0)
     except (DamagedIndex, QuorumlogError, OSError) as error:
         _log.warning("key_index_not_built", error=str(error))
         with suppress(OSError):
-            files.remove()
+            if not files.has_sqlite():
+                files.remove()
     positions = PositionWriter(log)
     while positions.step():
         pass

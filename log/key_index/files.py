@@ -1,32 +1,11 @@
-"""The files of one key index: its runs, or the SQLite file of earlier releases."""
+"""The files of one key index: its runs, and the SQLite file of releases 0.2 to 0.6."""
 
-from collections.abc import Callable
 from contextlib import closing, suppress
 
 from quorumlog._base.ports import Disk
-from quorumlog.log.key_index.index import KeyIndex, OlderRecords
-from quorumlog.log.key_index.store import Conversion, KeyStore, RowBudget
-from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.log.key_index.store import KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name, parent_of
-
-
-def open_sqlite(path: str) -> KeyStore:
-    # Imported here, because only a conversion needs SQLite.
-    from quorumlog._released.sqlite_store import SqliteKeyStore
-
-    return SqliteKeyStore(path)
-
-
-def new_index(
-    log: ReadableLog, store: KeyStore | Conversion, older: OlderRecords | None = None
-) -> KeyIndex:
-    """The index for a result of :meth:`IndexFiles.open`. It is not open yet."""
-    if not isinstance(store, Conversion):
-        return KeyIndex(log, store, older)
-    from quorumlog._released.index_conversion import ConvertingIndex
-
-    return ConvertingIndex(log, store, older)
 
 
 class IndexFiles:
@@ -48,7 +27,10 @@ class IndexFiles:
         self._stamp_path = f"{self.runs}/{CONVERSION_NAME}"
 
     def exists(self) -> bool:
-        return self._disk.exists(self.sqlite) or bool(self._run_names())
+        return self.has_sqlite() or bool(self._run_names())
+
+    def has_sqlite(self) -> bool:
+        return self._disk.exists(self.sqlite)
 
     def _run_names(self) -> list[str]:
         try:
@@ -56,41 +38,41 @@ class IndexFiles:
         except FileNotFoundError:
             return []
 
-    def open(self, open_old: Callable[[str], KeyStore] = open_sqlite) -> KeyStore | Conversion:
+    def open(self) -> KeyStore:
         """Also raises DamagedIndex and StorageError."""
         # Imported here, because most nodes have no key index.
         from quorumlog.log.key_index.runs.store import RunKeyStore
 
         store = RunKeyStore(self._disk, self._root, self.runs, self._budget)
-        if not self._disk.exists(self.sqlite):
-            return store
-        if not self._take_stamp():
-            # An earlier release may have compacted the log since, without telling the runs.
-            store.clear()
-        return Conversion(open_old(self.sqlite), store, self._remove_sqlite, self._leave_stamp)
+        if self.has_sqlite():
+            from quorumlog.log.key_index.sqlite_index import SqliteIndex
 
-    def _stamp(self) -> bytes:
-        is_whole = not self._disk.exists(f"{self.sqlite}-wal")
-        return b"%d %d\n" % tuple(self._disk.file_stamps([self.sqlite])) if is_whole else b""
+            self._clear_unless_stamped(store)
+            store.predecessor = SqliteIndex(self.sqlite, self._remove_sqlite)
+        return store
 
-    def _leave_stamp(self) -> None:
-        with IgnoredOSErrors(), closing(self._disk.open(self._stamp_path, create=True)) as file:
-            file.write_at(0, [self._stamp()])
-
-    def _take_stamp(self) -> bool:
-        """Whether nothing has written the SQLite file since a conversion has closed it."""
-        if not self._disk.exists(self._stamp_path):
-            return False
-        stamp = self._stamp()
-        with closing(self._disk.open_readonly(self._stamp_path)) as file:
-            stored = file.read_at(0, len(stamp))
-        self._disk.remove(self._stamp_path)
-        return bool(stamp) and stored == stamp
+    def _clear_unless_stamped(self, store: KeyStore) -> None:
+        """A build continues with its runs only if the SQLite file is unchanged since it began. The
+        release that writes that file may have compacted the log, without telling the runs."""
+        disk = self._disk
+        paths = filter(disk.exists, (f"{self.sqlite}-wal", self.sqlite))
+        stamp = b" ".join(b"%d" % number for number in disk.file_stamps([*paths])) + b"\n"
+        if disk.exists(self._stamp_path):
+            with closing(disk.open_readonly(self._stamp_path)) as file:
+                if file.size_bytes() == len(stamp) and file.read_at(0, len(stamp)) == stamp:
+                    return
+            disk.remove(self._stamp_path)
+        store.clear()
+        with IgnoredOSErrors():  # without a stamp, the next opening begins again
+            disk.make_directory(self.runs)
+            disk.sync_directory(self.runs)
+            with closing(disk.open(self._stamp_path, create=True)) as file:
+                file.write_at(0, [stamp])
 
     def _remove_sqlite(self) -> None:
-        for suffix in ("", "-wal", "-shm"):
+        for path in (self.sqlite, f"{self.sqlite}-wal", f"{self.sqlite}-shm", self._stamp_path):
             with suppress(FileNotFoundError):
-                self._disk.remove(self.sqlite + suffix)
+                self._disk.remove(path)
 
     def remove(self) -> None:
         """Durable on return, because the caller may change the log next."""
@@ -110,11 +92,11 @@ class IndexFiles:
         return size_bytes
 
     def copy_to(self, target: "IndexFiles") -> None:
-        """Copy what serves queries. Both must be closed, and on the real disk."""
+        """Copy the index. Both must be closed, and on the real disk."""
         # Not at the top: it loads the libraries for compression.
         import shutil
 
-        if self._disk.exists(self.sqlite):
+        if self.has_sqlite():
             target._disk.make_directory(target.sqlite.rpartition("/")[0])
             for suffix in ("", "-wal"):
                 with suppress(FileNotFoundError):

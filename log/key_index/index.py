@@ -28,6 +28,7 @@ The word "index" also means the number of a batch in the log, as in ``covered_in
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from math import inf
@@ -55,6 +56,7 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.types import MAX_VERSION, Index, Offset
 
 if TYPE_CHECKING:
@@ -128,12 +130,9 @@ class KeyIndex:
         discards: increases before the store is cleared.
         missed_through: the store was closed while the log got the batches through this index. They
             have to pass :func:`check_not_compacted` before they are used together with it.
-        successor: the index that will replace this one in a conversion, or None. The owner
-            passes it the batches of ``older`` too.
+        converted_through: the versions of records through this batch may be only in the store's
+            ``predecessor``, so nobody else may count them. 0: it has none.
     """
-
-    successor: "KeyIndex | None" = None
-    _PROGRESS_EVENT = "key_index_building"
 
     def __init__(
         self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
@@ -148,6 +147,7 @@ class KeyIndex:
         self._damage: DamagedIndex | None = None
         """The next :meth:`advance` clears the store, and no query is answered until then."""
         self.missed_through = Index(0)
+        self.converted_through = Index(0)
         self._log = log
         self._older = older
         self._start: ReadableLog | OlderRecords = older or log
@@ -167,6 +167,17 @@ class KeyIndex:
 
     def open(self) -> None:
         """Continue with the store if it belongs to this log, and otherwise clear it. Blocks."""
+        self._open_store()
+        if (predecessor := self._store.predecessor) is not None:
+            try:
+                covered = predecessor.covered()
+            finally:
+                predecessor.disconnect()
+            if covered != NOTHING_COVERED and self._may_have_batch(covered):
+                self.converted_through = covered.last_index
+            self._end_conversion()
+
+    def _open_store(self) -> None:
         try:
             self._store.open(self._log.keys)
             covered = self._store.covered()
@@ -185,17 +196,35 @@ class KeyIndex:
         """Whether the last batch in the store is a batch of this log, as far as that can be
         told."""
         log = self._log
-        if covered.last_index > log.last_index:
-            return False
         # A replica's start moves by a batch. That of an embedded log can go back with a restore.
         if self._older is None and self._store.start_offset() > log.start_offset:
             return False
         if covered.last_index < log.start_index:
             # It has left the log since, and so must all records that are in the store.
             return self._store.end_offset() <= log.start_offset
+        return self._may_have_batch(covered)
+
+    def _may_have_batch(self, covered: Covered) -> bool:
+        log = self._log
+        if not log.start_index <= covered.last_index <= log.last_index:
+            return covered.last_index < log.start_index
         batch = log.slice(covered.last_index, 1)[0]
         # A gap that has replaced the batch may not tell, and the index is then built again.
         return _identity(batch) == covered.identity
+
+    def _end_conversion(self) -> None:
+        """Remove the store's predecessor once it has nothing more to tell. Otherwise it would keep
+        the keys of erased records. After a failure, the next write tries again."""
+        predecessor = self._store.predecessor
+        if predecessor is None:
+            return
+        if self.converted_through and not self.has_all(self.converted_through):
+            return
+        with suppress(StorageError), IgnoredOSErrors():
+            self._store.flush()
+            predecessor.remove()
+            self._store.predecessor, self.converted_through = None, Index(0)
+            _log.info("key_index_converted", directory=self._log.directory)
 
     def note_damage(self, error: DamagedIndex, discards: int) -> None:
         """Let the index be built again, unless it was since ``discards`` had this value."""
@@ -222,14 +251,11 @@ class KeyIndex:
         self._forgotten_to, self._reported_offset = Offset(0), 0
         self.discards += 1
         try:
-            self._clear_store()
+            self._store.clear()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
         finally:
             self._damage = None
-
-    def _clear_store(self) -> None:
-        self._store.clear()
 
     @property
     def covered_index(self) -> Index:
@@ -338,8 +364,12 @@ class KeyIndex:
         tracks_deleted = self._older is not None and self._older.needs_deletions
         changes = Changes(tracks_deleted=tracks_deleted, holes=holes)
         newest_versions: dict[bytes, int] = {}
-        for batch in batches:
-            self._add(batch, parse, changes, newest_versions)
+        try:
+            for batch in batches:
+                self._add(batch, parse, changes, newest_versions)
+        finally:
+            if self._store.predecessor is not None:
+                self._store.predecessor.disconnect()
         if self._store.unchecked() and any(label[:1] == TAG_LABEL for label in changes.labels):
             self._has_met_tags = True
         if batches:
@@ -358,6 +388,7 @@ class KeyIndex:
             self._covered, self._is_writing, self._is_deleting = covered, False, False
             if batches[-1].header.next_offset - self._reported_offset >= _REPORTED_RECORDS:
                 self._report_progress()
+            self._end_conversion()
 
     def _report_progress(self) -> None:
         start, offset, end = self.start_offset, self._covered_offset, self._log.end_offset
@@ -367,7 +398,7 @@ class KeyIndex:
         ):
             self._reported_offset = offset
             _log.info(
-                self._PROGRESS_EVENT,
+                "key_index_building",
                 directory=self._log.directory,
                 records=max(offset - start, 0),
                 of=end - start,
@@ -385,10 +416,13 @@ class KeyIndex:
         records, versions = parse(batch)
         if records and not versions:
             # Records that were appended before the log had an index have no version.
-            versions = []
+            versions, predecessor = [], self._store.predecessor
             for delta, key, _, _, _ in records:
-                newest[key] = self._counted(key, header.base_offset + delta, newest)
-                versions.append(newest[key])
+                version = self._counted(key, newest)
+                if predecessor is not None and header.index <= self.converted_through:
+                    version = predecessor.version_at(key, header.base_offset + delta, version)
+                newest[key] = version
+                versions.append(version)
             changes.counted_end = header.next_offset
         else:
             newest.update(zip(map(_KEY, records), versions, strict=True))
@@ -413,8 +447,8 @@ class KeyIndex:
         if version > changes.first_versions.get(key, 0):
             changes.first_versions[key] = version
 
-    def _counted(self, key: bytes, offset: int, newest: dict[bytes, int]) -> int:
-        """The version for the next record of ``key``, which is at ``offset``."""
+    def _counted(self, key: bytes, newest: dict[bytes, int]) -> int:
+        """The version for the next record of ``key``."""
         known = newest.get(key)
         if known is None:
             entry = self._store.newest(key, self.start_offset)
@@ -553,9 +587,9 @@ class KeyIndex:
         are_many = count > max(_MANY_RECORDS, (self._log.end_offset - start_offset) // 4)
         return are_many or (count > 0 and now_s >= self._forget_at_s)
 
-    def maintain(self, now_s: float) -> QuorumlogError | None:
-        """Do a short step of the work that nothing waits for. Blocks. Returns an error, after which
-        the work pauses."""
+    def maintain(self, now_s: float) -> None:
+        """Do a short step of the work that nothing waits for. Blocks. After an error, the work
+        pauses."""
         discards = self.discards
         try:
             self._maintain(now_s)
@@ -563,8 +597,6 @@ class KeyIndex:
             self.note_damage(error, discards)
         except QuorumlogError as error:
             self.pause_maintenance(now_s, error)
-            return error
-        return None
 
     def _maintain(self, now_s: float) -> None:
         if not self.has_expired_entries(now_s):
@@ -715,13 +747,11 @@ class KeyIndex:
     def _count(self, selector: Selector, start_offset: int) -> float:
         if not selector.header:
             return self._store.count_key(selector.value, start_offset)
-        store = self._store
-        label = self._label_of(selector, store)
-        return inf if label is None else store.count_label(label, start_offset)
+        label = self._label_of(selector)
+        return inf if label is None else self._store.count_label(label, start_offset)
 
-    def _label_of(self, selector: Selector, store: KeyStore) -> bytes | None:
-        """Only for ``store``, because a conversion can replace it by one with unchecked batches."""
-        if selector.header == TAGS and store.unchecked():
+    def _label_of(self, selector: Selector) -> bytes | None:
+        if selector.header == TAGS and self._store.unchecked():
             self._has_met_tags = True
             return None
         return label_of(selector.header, None if selector.is_prefix else selector.value)
@@ -730,11 +760,10 @@ class KeyIndex:
         if not selector.header:
             search = self._store.with_prefix if selector.is_prefix else self._store.with_key
             return search(selector.value, offsets, limit, reverse=reverse)
-        store = self._store
-        label = self._label_of(selector, store)
+        label = self._label_of(selector)
         if label is None:
             return Found(offsets, None)
-        return store.with_label(label, offsets, limit, reverse=reverse)
+        return self._store.with_label(label, offsets, limit, reverse=reverse)
 
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""

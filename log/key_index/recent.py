@@ -255,6 +255,9 @@ class RecentKeys:
         self, header: BatchHeader, records: Sequence[KeyedRecord]
     ) -> tuple[int, ...]:
         """The versions of a batch that has none, because the index was far behind at its append."""
+        if records and header.index <= self.index.converted_through:
+            self.reset()
+            raise IndexBehind
         found: Newest = {}
         versions = self.next_versions(records, found)
         if any(each and each.offset >= header.base_offset for each in found.values()):

@@ -12,7 +12,7 @@ because it never saw all records in it.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
@@ -22,6 +22,7 @@ from quorumlog.log.format.loops import key_index
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
+    from quorumlog.log.key_index.sqlite_index import SqliteIndex
     from quorumlog.log.segments.key_ring import KeyRing
 
 
@@ -137,6 +138,9 @@ class KeyStore(Protocol):
     raise StorageError instead: the store is intact, and the call has changed nothing. Within
     ``cached_reads.cached``, a query raises WouldBlock instead of waiting for the disk.
     """
+
+    predecessor: "SqliteIndex | None"
+    """The index of release 0.6 or earlier that this store is going to replace."""
 
     def open(self, keys: "KeyRing | None") -> None:
         """The first call. ``keys`` are those with which the log is encrypted."""
@@ -274,22 +278,10 @@ class RowBudget:
         return is_large and sum(self._sizes.copy().values()) > self._half_bytes
 
 
-class Conversion(NamedTuple):
-    """The store of an earlier release, which serves until the ``new`` one is built from the log.
-
-    Attributes:
-        finish: removes the closed ``old`` store. Raises OSError.
-        suspend: lets the next opening continue with ``new``, after both are closed.
-    """
-
-    old: KeyStore
-    new: KeyStore
-    finish: Callable[[], None]
-    suspend: Callable[[], None]
-
-
 class MemoryKeyStore:
     """A store for logs in memory. It is also the model against which the runs are tested."""
+
+    predecessor: "SqliteIndex | None" = None
 
     def __init__(self) -> None:
         self.clear()

@@ -22,7 +22,7 @@ KEY_INDEXES: Final = "key-indexes"
 KEY_INDEX_NAME: Final = "keys.sqlite"
 """The key index of an embedded log up to release 0.6, see :mod:`quorumlog.log.key_index.files`."""
 CONVERSION_NAME: Final = "keys.converted-from"
-"""During an unfinished conversion: the size and the time of the closed SQLite file."""
+"""During an unfinished conversion: the size and the time of the SQLite file."""
 UNFINISHED_RUN_SUFFIX: Final = ".new"
 
 MANIFEST_NAME: Final = "backup.json"

@@ -31,9 +31,11 @@ def has_runs_and_positions(life):
     return {path.suffix for path in life.derived_files()} >= wanted
 
 
-def live(kind, root, seed, steps):
+def live(kind, root, seed, steps, *, is_old=False):
     # Half of the seeds have plain batches, whose records are read one by one.
     with LIVES[kind](root, seed, compresses=seed % 8 in (1, 5, 7), encrypts=seed % 4 == 3) as life:
+        if is_old:
+            life.begin_with_earlier_releases()
         life.open()
         life.scanned.append(300)
         life.scanned.check()
@@ -75,7 +77,7 @@ def test_indexed_reads_equal_a_scan_after_damage_that_only_a_checksum_shows(tmp_
 @pytest.mark.parametrize("kind", LIVES)
 def test_indexed_reads_equal_a_scan_through_a_long_life(kind, seed, tmp_path):
     repeats = 2 if kind == "bare" else 1
-    live(kind, tmp_path, seed, [*LIVES[kind].STEPS, "convert", "downgrade"] * repeats)
+    live(kind, tmp_path, seed, [*LIVES[kind].STEPS, "downgrade"] * repeats, is_old=True)
 
 
 def test_an_index_of_another_history_is_not_used_where_compaction_has_left_a_gap(tmp_path):

@@ -35,7 +35,6 @@ DATA_SAFETY: Final = (
     "_shared/tables/",
     "backups/test_consistent_restore.py",
     # The data of earlier releases.
-    "_released/test_index_conversion.py",
     "upgrade/test_released_",
     "upgrade/test_stored_formats.py",
 )

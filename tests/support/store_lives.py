@@ -13,7 +13,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from random import Random
-from unittest.mock import patch
 
 import quorumlog
 from examples.local_cluster import LocalCluster, Place, free_address
@@ -27,7 +26,7 @@ from support.command_line import succeed
 from support.concurrent_reads import concurrent_reads
 from support.scanned_stores import DAY_MS, TOPIC, WAIT_S, ScannedStore, opened
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_6, RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, environment_of
 
 _PROGRAM = (sys.executable, store_program.__file__)
 _GROUP = "groups/1"
@@ -121,9 +120,15 @@ class Life:
         self.work_elsewhere(release, scavenges=scavenges)
 
     def downgrade(self):
-        """Release 0.7 continues the index, without labels for tags."""
         with self.closed():
-            self.work_with(RELEASE_0_7)
+            self.work_with(RELEASE_0_8)
+
+    def begin_with_earlier_releases(self):
+        """Release 0.6 leaves an index to convert. Release 0.7 leaves one without labels for tags,
+        also when it continues the index of release 0.8."""
+        histories = [RELEASE_0_6], [RELEASE_0_6, RELEASE_0_7], [RELEASE_0_8, RELEASE_0_7]
+        for release in self.rng.choice(histories):
+            self.work_with(release)
 
     def follow(self):
         self.scanned.follow()
@@ -138,21 +143,6 @@ class Life:
             self.work_elsewhere(scavenges=scavenges, last_step=self.rng.randint(1, 100))
             self._verify_index()
         self.scanned.continue_after_kill()
-
-    def convert(self):
-        """Release 0.6 leaves an index to convert, and outdates the files that it does not know.
-        Something else happens in the middle of the conversion."""
-        rng, history = self.rng, self.scanned.history
-        with conversion_held_at(rng.choice(history.rows).position):
-            with self.closed():
-                self.work_with_0_6(scavenges=history.is_scavenged)
-            self.scanned.write()
-            steps = [self.crash, self.damage, self.damage_in_use, self.trim]
-            # With object storage, scavenging waits for the conversion.
-            steps.append(self.upload if "upload" in self.STEPS else self.scavenge)
-            rng.choice(steps)()
-            self.scanned.check()
-        self.restart()
 
     def damage(self):
         with self.closed():
@@ -386,11 +376,6 @@ class ClusterLife(Life):
 
 
 LIVES = {"bare": BareLife, "directory": DirectoryLife, "cluster": ClusterLife}
-
-
-def conversion_held_at(position):
-    """For the stores that are opened within this block."""
-    return patch.dict(os.environ, {store_program.HOLD: str(position)})
 
 
 def _damage_batch(directory, choose):

@@ -1,4 +1,4 @@
-"""The other processes of ``store_lives.py``. They also run with releases 0.6 and 0.7.
+"""The other processes of ``store_lives.py``. They also run with releases 0.6 to 0.8.
 
 store_program.py serve COMMAND...    runs the command of a node with small runs and pages
 store_program.py work JSON           calls ``work`` with these arguments
@@ -15,26 +15,15 @@ from random import Random
 
 import quorumlog
 
-HOLD = "HOLD_CONVERSION_AT"
-"""A variable of the environment: conversions pause at this position."""
-
 
 def use_small_runs(assign=setattr):
-    """Few events then give many runs, merges, and steps of a conversion."""
+    """Few events then give many runs, merges, and steps of a build."""
     from quorumlog.log.key_index import index
     from quorumlog.log.key_index.runs import layers
-
-    needs_maintenance = index.KeyIndex.needs_maintenance
-
-    def unless_held(self, now_s):
-        successor, hold = self.successor, float(os.environ.get(HOLD, "inf"))
-        is_held = successor is not None and successor._covered_offset >= hold
-        return not is_held and needs_maintenance(self, now_s)
 
     assign(layers, "FLUSH_BYTES", 8192)
     assign(layers, "SMALL_RUN_BYTES", 2048)
     assign(index, "_STEP_BYTES", 8192)
-    assign(index.KeyIndex, "needs_maintenance", unless_held)
 
 
 def use_small_pages(assign=setattr):

@@ -1,11 +1,11 @@
-"""Release 0.6 and this one use an event store in turn, during and after its index is converted.
+"""This release converts the SQLite indexes that releases 0.2 to 0.6 have written.
 
-Whichever has the store writes to it, and compares its reads with a scan.
+Whichever release has an event store writes to it, and compares its reads with a scan.
 """
 
 import os
-import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -13,12 +13,11 @@ import quorumlog
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index.runs.rows import LABEL, name_of
 from quorumlog.log.key_index.versions import label_of
-from support.command_line import COMMAND
-from support.scanned_stores import TOPIC, WAIT_S, ScannedStore, opened
-from support.store_lives import LIVES, conversion_held_at
+from support.scanned_stores import TOPIC, WAIT_S
+from support.store_lives import LIVES
 from support.store_program import use_small_runs
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_6, environment_of
+from upgrade.release import RELEASE_0_6, RELEASES, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -44,67 +43,16 @@ def finish_conversion(life):
     wait_for("the conversion", lambda: not files(life, "*.sqlite*"), WAIT_S)
 
 
-def run_0_6(*arguments):
-    subprocess.run([*COMMAND, *arguments], env=os.environ | environment_of(RELEASE_0_6), check=True)
-
-
-def verify_and_back_up_with_0_6(life, kind):
-    data = life.cluster.nodes[0].data if kind == "cluster" else life.data
-    backup, restored = life.root / "backup", life.root / "restored"
-    run_0_6("log", "verify", data)
-    run_0_6("backup", data, backup)
-    if kind == "cluster":
-        run_0_6("log", "verify", backup)
-    else:
-        run_0_6("restore", backup, restored)
-        with opened(life.address.replace(str(data), str(restored))) as (store, owner):
-            ScannedStore(store, owner, life.journal, life.rng).check()
-        shutil.rmtree(restored)
-    shutil.rmtree(backup)
-
-
 @each_kind
-def test_the_old_index_serves_until_the_conversion_ends(kind, tmp_path):
-    """An index that is discarded loses its file. So as long as that exists, no call has waited for
-    a new index."""
+def test_a_scavenged_store_of_release_0_6_gives_the_same_answers(kind, tmp_path):
     with LIVES[kind](tmp_path, seed=1) as life:
         life.work_with_0_6(scavenges=True)
-        old = files(life, "*.sqlite")
-        assert old
-        with conversion_held_at(0):
-            life.open()
-            life.scanned.check(everything=True)
-            use(life)
-            assert not files(life, "*.run")
-        with conversion_held_at(life.scanned.history.end // 2):
-            life.restart()
-            wait_for("the first run", lambda: files(life, "*.run"), WAIT_S)
-            for step in (life.follow, life.crash, life.restart):
-                step()
-                use(life)
-            assert files(life, "*.sqlite") == old
-        life.restart()
-        finish_conversion(life)
-        life.scanned.check(everything=True)
-
-
-@each_kind
-def test_a_downgrade_works_during_and_after_the_conversion(kind, tmp_path):
-    with LIVES[kind](tmp_path, seed=2) as life:
-        life.work_with_0_6()
-        with conversion_held_at(150):
-            life.open()
-            use(life)
-            wait_for("the first run", lambda: files(life, "*.run"), WAIT_S)
-            life.close()
         assert files(life, "*.sqlite")
-        for _ in ("during", "after"):
-            with life.closed():
-                assert files(life, "*.positions")
-                verify_and_back_up_with_0_6(life, kind)
-                life.work_with_0_6(scavenges=True)
-            finish_conversion(life)
-            life.scanned.check(everything=True)
+        life.open()
+        life.scanned.check(everything=True)
+        finish_conversion(life)
+        life.downgrade()
+        life.scanned.check(everything=True)
 
 
 @pytest.mark.parametrize("kind", ["bare", "directory"])
@@ -114,13 +62,77 @@ def test_a_kill_at_any_time_of_the_conversion_loses_nothing(kind, tmp_path):
         kills = 0
         while files(life, "*.sqlite"):
             kills += 1
-            life.work_elsewhere(last_step=3 * kills**2)
-            with conversion_held_at(0):
-                life.open()
-                life.scanned.continue_after_kill()
-                life.scanned.check()
-                life.close()
+            life.work_elsewhere(last_step=kills**2)
         assert kills > 1
+        life.open()
+        life.scanned.continue_after_kill()
+        life.scanned.check(everything=True)
+
+
+_COUNTING_LOG = """
+import os, sqlite3, sys, time, quorumlog
+with quorumlog.open(sys.argv[1], segment_bytes=1024) as log:
+    for number in range(40):
+        log.append(b"v", key=b"%d" % (number % 2))
+log = quorumlog.open(sys.argv[1], segment_bytes=1024, key_index=True)
+index = sqlite3.connect(f"{sys.argv[1]}/keys.sqlite")
+while index.execute("SELECT count(*) FROM entries").fetchall() != [(40,)]:
+    time.sleep(0.05)
+index.close()
+log.delete_before(30)
+assert [record.version for record in log.read_key(b"0")] == [15, 16, 17, 18, 19]
+if sys.argv[2] == "killed":
+    os._exit(0)
+log.close()
+"""
+
+
+@pytest.mark.parametrize("end", ["closed", "killed"])
+@pytest.mark.parametrize("release", [(0, minor) for minor in range(2, 7)], ids=str)
+def test_versions_that_only_the_old_index_has_are_kept(release, end, tmp_path):
+    command = [sys.executable, "-c", _COUNTING_LOG, tmp_path, end]
+    subprocess.run(command, env=os.environ | environment_of(RELEASES[release]), check=True)
+    for _ in ("converts", "has converted"):
+        with quorumlog.open(tmp_path, key_index=True) as log:
+            assert [record.version for record in log.read_key(b"0")] == [15, 16, 17, 18, 19]
+        assert not list(tmp_path.glob("keys.sqlite*"))
+
+
+_UPLOADING_NODE = """
+import os, pathlib, sys, time, quorumlog
+data = pathlib.Path(sys.argv[1])
+with quorumlog.connect(f"file:{data}?exclusive=1") as client:
+    client.create_topic("t", segment_bytes=65536)
+    with client.producer("t") as producer:
+        for number in range(40):
+            producer.send(os.urandom(20_000), key=b"%d" % (number % 2))
+    client.alter_topic("t", config={"key_index": True})
+    client.append_keyed("t", [(b"deleted", b"secret")])
+    client.append_keyed("t", [(b"deleted", None)])
+    client.truncate_key("t", b"1", 18)
+    client.delete_before("t", 0, 10)
+    assert [record.version for record in client.read_key("t", b"0")] == list(range(5, 20))
+    client.alter_topic("t", config={"local_retention_ms": 100})
+    while min(int(path.stem) for path in data.glob("groups/1/*.log")) < 30:
+        time.sleep(0.1)
+"""
+
+
+def test_the_conversion_reads_the_records_that_only_the_bucket_has(tmp_path):
+    data, bucket = tmp_path / "data", tmp_path / "bucket"
+    data.mkdir()
+    bucket.mkdir()
+    settings = f"object_storage = {str(bucket)!r}\nretention_interval_ms = 100\n"
+    (data / "quorumlog.toml").write_text(settings)
+    command = [sys.executable, "-c", _UPLOADING_NODE, data]
+    subprocess.run(command, env=os.environ | environment_of(RELEASE_0_6), check=True)
+    assert list(data.rglob("*.sqlite"))
+    for mode in ("ro", "rw", "rw"):
+        with quorumlog.connect(data, exclusive=True, mode=mode) as client:
+            assert [each.version for each in client.read_key("t", b"0")] == [*range(5, 20)]
+            assert [each.version for each in client.read_key("t", b"1")] == [18, 19]
+            assert list(client.list_keys("t")) == [b"0", b"1"]
+        assert bool(list(data.rglob("*.sqlite"))) == (mode == "ro")
 
 
 @pytest.mark.parametrize("encrypts", [False, True], ids=["plain", "encrypted"])
@@ -159,10 +171,6 @@ def test_only_unencrypted_files_show_types_correlation_ids_and_subjects(kind, en
 
     with LIVES[kind](tmp_path, seed=4, encrypts=encrypts) as life:
         life.work_with_0_6()
-        with conversion_held_at(0):
-            life.open()
-            append_and_close()
-        assert readable() == (set() if encrypts else texts)
         life.open()
         wait_for("the conversion", lambda: not files(life, "*.sqlite*"), WAIT_S)
         append_and_close()

@@ -41,8 +41,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import MAX_JOINED_BYTES, KeyedAppends, KnownRecordId
-from quorumlog.log.key_index.files import new_index
-from quorumlog.log.key_index.index import IndexBehind
+from quorumlog.log.key_index.index import IndexBehind, KeyIndex
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.page_read import IdRead, PageRead, Reading, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
@@ -56,7 +55,7 @@ from quorumlog.log.key_index.queries import (
 from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
-from quorumlog.log.key_index.store import Conversion, Found, KeyStore
+from quorumlog.log.key_index.store import Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.types import (
@@ -76,7 +75,7 @@ _IDLE_S: Final = 60.0
 """An idle log looks this often for keys that are due to leave the index."""
 
 _MAINTENANCE_S: Final = 0.6
-"""After this much of a long merge or a conversion, the thread pauses, and advances the index."""
+"""After this much of a long merge, the thread pauses, and advances the index."""
 
 _MAX_HELD_RECORDS: Final = 20_000
 """If more records wait in memory for the index, the next append advances it. The thread of the
@@ -145,17 +144,14 @@ class KeyedLog:
         self,
         log: Log,
         commits: GroupCommit,
-        store: KeyStore | Conversion,
+        store: KeyStore,
         compression_level: int | None,
     ) -> None:
         self._log = log
         self._commits = commits
         self._is_stopped = self._is_closed = False
-        self._index = new_index(log, store)
+        self._index = KeyIndex(log, store)
         self._index.open()
-        # One step, because a short program ends before the thread begins.
-        if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
-            self._index.maintain(monotonic())
         self.drop_expired()
         self._recent = RecentKeys(log, self._index)
         self._appends = KeyedAppends(self._recent, compression_level)
@@ -481,13 +477,13 @@ class KeyedLog:
         """Tell the index where the log begins, if that is due. A small index drops the expired keys
         at once. A larger one needs a purge, which takes as long as the index is large."""
         now_s = monotonic()
-        if self._index.successor is None and self._index.has_expired_entries(now_s):
+        if self._index.has_expired_entries(now_s):
             self._index.maintain(now_s)
 
     def finish_maintenance(self) -> None:
         """Do all merges and purges that are due. A short program ends before the thread has."""
         index = self._index
-        while index.successor is None and index.needs_maintenance(now_s := monotonic()):
+        while index.needs_maintenance(now_s := monotonic()):
             index.maintain(now_s)
 
     def _advance_quietly(self) -> None:

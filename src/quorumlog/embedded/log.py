@@ -79,7 +79,7 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.key_reads import KeyReads
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
     from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
-    from quorumlog.log.key_index.store import Conversion, KeyStore
+    from quorumlog.log.key_index.store import KeyStore
 
 T = TypeVar("T")
 
@@ -110,7 +110,7 @@ class EmbeddedLog(Generic[V]):
         clock: Clock,
         options: Options | None = None,
         process_id: Callable[[], int] = lambda: 0,
-        open_key_store: "Callable[[], KeyStore | Conversion] | None" = None,
+        open_key_store: "Callable[[], KeyStore] | None" = None,
         *,
         coder: "Coder | None" = None,
         is_backup: bool = False,
@@ -181,7 +181,7 @@ class EmbeddedLog(Generic[V]):
         config: LogConfig,
         clock: Clock,
         options: Options,
-        open_key_store: "Callable[[], KeyStore | Conversion] | None",
+        open_key_store: "Callable[[], KeyStore] | None",
     ) -> None:
         """Create what works on the open log: the group commit, the key index and maintenance."""
         self._commits = GroupCommit(self._log, clock, self._written)

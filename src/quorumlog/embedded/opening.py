@@ -26,7 +26,7 @@ from quorumlog.types import V
 if TYPE_CHECKING:
     from quorumlog.codec import Codec
     from quorumlog.log.cleaning.compaction_plan import Compaction
-    from quorumlog.log.key_index.store import Conversion, KeyStore
+    from quorumlog.log.key_index.store import KeyStore
     from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.protocol.retention import Retention
 
@@ -127,7 +127,7 @@ def open(
         from quorumlog.log.key_index.store import MemoryKeyStore
 
         disk, directory = MemoryDisk(), IN_MEMORY
-        open_key_store: Callable[[], KeyStore | Conversion] = MemoryKeyStore
+        open_key_store: Callable[[], KeyStore] = MemoryKeyStore
     else:
         refuse_address("path", path)
         directory = real_path("path", path)
@@ -159,7 +159,7 @@ def open(
     )
 
 
-def _open_key_store(disk: Disk, directory: str) -> "KeyStore | Conversion":
+def _open_key_store(disk: Disk, directory: str) -> "KeyStore":
     # Imported here, because most logs have no key index.
     from quorumlog.log.key_index.files import IndexFiles
     from quorumlog.log.key_index.store import DamagedIndex

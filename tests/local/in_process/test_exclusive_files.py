@@ -14,8 +14,8 @@ from quorumlog._base.runtime.cached_reads import WouldBlock, without_locks
 from quorumlog._base.runtime.system import SystemFile
 from quorumlog.errors import StorageError
 from quorumlog.local.in_process import exclusive_files
-from quorumlog.local.in_process.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
-from quorumlog.log.key_index.store import NOTHING_COVERED
+from quorumlog.local.in_process.exclusive_files import ExclusiveDisk
+from quorumlog.server.control.key_indexes import FileKeyStores
 
 
 @pytest.fixture
@@ -84,24 +84,12 @@ def test_a_file_in_use_keeps_its_descriptor(disk):
         assert system_file.read_at(0, 1) == b"a"
 
 
-def converting(disk):
-    disk.make_directory(f"{disk.path}/key-indexes")
-    file_with(disk, "key-indexes/1.sqlite", b"").close()
-    return ExclusiveKeyStores(disk).open(1)
-
-
-def test_an_index_connects_again(disk):
-    store = converting(disk).old
-    for use in (store.covered, lambda: store.forget_before(1)):
-        disk.give_back()
-        assert os.listdir(f"{disk.path}/key-indexes") == ["1.sqlite"]
-        use()
-    assert store.covered() == NOTHING_COVERED
-
-
 def test_nothing_reaches_a_copy_that_has_taken_the_path(disk, tmp_path):
-    stores = ExclusiveKeyStores(disk)
-    file, (store, runs, _, _) = file_with(disk, "file", b"a"), converting(disk)
+    stores = FileKeyStores(disk, disk.path)
+    file, store = file_with(disk, "file", b"a"), stores.open(1)
+    store.open(None)
+    store.flush()
+    runs = os.listdir(f"{disk.path}/key-indexes/1.runs")
     disk.give_back()
     os.rename(disk.path, tmp_path / "moved")
     shutil.copytree(tmp_path / "moved", disk.path)
@@ -110,14 +98,13 @@ def test_nothing_reaches_a_copy_that_has_taken_the_path(disk, tmp_path):
         lambda: file_with(disk, "new", b""),
         lambda: disk.remove(f"{disk.path}/file"),
         lambda: store.forget_before(1),
-        lambda: runs.forget_before(1),
         store.clear,
         lambda: stores.remove(1),
     ):
         with pytest.raises((OSError, StorageError), match="moved or deleted"):
             change()
     assert (tmp_path / "data/file").read_bytes() == b"a"
-    assert os.listdir(f"{disk.path}/key-indexes") == ["1.sqlite"]
+    assert os.listdir(f"{disk.path}/key-indexes/1.runs") == runs != []
 
 
 def test_a_node_deletes_and_compacts_while_it_has_one_descriptor_for_its_files(tmp_path):

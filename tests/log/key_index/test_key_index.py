@@ -13,7 +13,6 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, PRESENT, Appended, Compaction, RecordData, VersionedRecord
-from quorumlog._released.sqlite_store import SqliteKeyStore
 from quorumlog.embedded import EmbeddedLog
 from quorumlog.errors import (
     ConditionFailed,
@@ -52,11 +51,10 @@ def run_in(path: Path) -> Path:
     return run
 
 
-@pytest.fixture(params=["memory", "sqlite", "runs"])
+@pytest.fixture(params=["memory", "runs"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[KeyStore]:
     kinds: dict[str, Callable[[], KeyStore]] = {
         "memory": MemoryKeyStore,
-        "sqlite": lambda: SqliteKeyStore(f"{tmp_path}/keys"),
         "runs": lambda: opened(tmp_path / "keys"),
     }
     store = kinds[request.param]()

@@ -1,14 +1,12 @@
 """A failure of its surroundings is no damage of a key index: the index stays, and can be read."""
 
 import resource
-import sqlite3
 from contextlib import closing
 
 import pytest
 
 import quorumlog
 from quorumlog import RecordData, StorageError
-from quorumlog._released.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.store import Changes, Covered, Entry
 from quorumlog.testing import Cluster
@@ -22,10 +20,9 @@ def write(store, number, count=1):
     store.write(Changes(entries), Covered(number, b""))
 
 
-@pytest.fixture(params=["runs", "sqlite"])
-def open_store(request, tmp_path):
-    path = tmp_path / "keys"
-    return lambda: opened(path) if request.param == "runs" else SqliteKeyStore(str(path))
+@pytest.fixture
+def open_store(tmp_path):
+    return lambda: opened(tmp_path / "keys")
 
 
 def test_an_index_is_kept_if_no_file_descriptor_is_free(open_store):
@@ -40,16 +37,6 @@ def test_an_index_is_kept_if_no_file_descriptor_is_free(open_store):
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
     with closing(open_store()) as store:
         assert store.covered().last_index == 1
-
-
-def test_an_index_is_kept_while_another_program_locks_it(tmp_path):
-    with closing(SqliteKeyStore(f"{tmp_path}/keys")) as store:
-        store._writer.execute("PRAGMA busy_timeout = 0")
-        with closing(sqlite3.connect(tmp_path / "keys", isolation_level=None)) as other:
-            other.execute("BEGIN IMMEDIATE")
-            with pytest.raises(StorageError, match="locked"):
-                write(store, 1)
-        write(store, 1)
 
 
 def test_a_closed_index_is_not_taken_for_a_damaged_one(open_store):

@@ -19,8 +19,7 @@ from typing import Final
 from quorumlog._base.runtime.memory_disk import MemoryDisk
 from quorumlog._base.runtime.system import SystemDisk
 from quorumlog.log.journal.anchor import JournalPaths
-from quorumlog.log.key_index.files import open_sqlite
-from quorumlog.log.key_index.store import Conversion, KeyStore, MemoryKeyStore
+from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.server.control.key_indexes import FileKeyStores
@@ -91,8 +90,8 @@ class UnchangedDirectory:
                 self._synced.add(path)
             return file.read_at(byte_position, size_bytes)
 
-    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
-        """Return a temporary copy of a partition's key index. It is not worth converting."""
+    def open(self, group: RaftGroupId) -> KeyStore:
+        """Return a temporary copy of a partition's key index."""
         try:
             self._copies = self._copies or TemporaryDirectory(
                 prefix="quorumlog-", ignore_cleanup_errors=True
@@ -101,7 +100,7 @@ class UnchangedDirectory:
             FileKeyStores(self._real, self._path).files_of(group).copy_to(copy)
         except OSError:
             return MemoryKeyStore()  # the node builds it from the log
-        return open_sqlite(copy.sqlite) if self._real.exists(copy.sqlite) else copy.open()
+        return copy.open()
 
     def sizes(self) -> Mapping[RaftGroupId, int]:
         return {}

@@ -32,7 +32,7 @@ from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.local.files.file_systems import check_file_system, check_lock
 from quorumlog.local.files.own_files import check_directory_is_ours
 from quorumlog.local.files.watch import DirectoryWatch
-from quorumlog.local.in_process.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
+from quorumlog.local.in_process.exclusive_files import ExclusiveDisk
 from quorumlog.local.in_process.hosting import OpenNode
 from quorumlog.local.in_process.node_thread import (
     in_node_thread,
@@ -44,6 +44,7 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
+from quorumlog.server.control.key_indexes import FileKeyStores
 from quorumlog.server.metadata.capacity import PartitionCapacity
 from quorumlog.server.node.core import Resources
 
@@ -104,7 +105,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
         await _stop_moved_nodes()  # one of them may have the lock under its old path
     executors = node_thread().executors()
     capacity = PartitionCapacity(descriptor_limit())
-    key_stores = ExclusiveKeyStores(disk)
+    key_stores = FileKeyStores(disk, path)
     resources = Resources(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
     node = LocalNode(config_of(path), resources, on_sleep=disk.give_back)
     stack.push_async_callback(node.close)

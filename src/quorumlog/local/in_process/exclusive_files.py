@@ -1,12 +1,12 @@
 """The disk of a node that shares its process with a program: ``exclusive=1``.
 
-To the node, :class:`ExclusiveDisk` and :class:`ExclusiveKeyStores` are an ordinary disk and
-ordinary key indexes. They solve three problems that a node with its own process does not have:
+To the node, :class:`ExclusiveDisk` is an ordinary disk. It solves three problems that a node with
+its own process does not have:
 
 - **Descriptors.** An event store needs nine besides its locks, and a program may open hundreds of
-  directories. So an open file or index *gives its descriptors back* when others need them, and
-  opens them again by its path at its next use. The node does not notice that.
-- **Forks.** The child of the program gets neither the lock, nor a file, nor a connection of SQLite.
+  directories. So an open file *gives its descriptor back* when others need it, and opens it again
+  by its path at its next use. The node does not notice that.
+- **Forks.** The child of the program gets neither the lock nor a file.
 - **A directory that is moved or deleted.** Its path is not used again, because another store may be
   there by now. All calls that need the path raise OSError.
 
@@ -15,14 +15,14 @@ It calls :meth:`ExclusiveDisk.give_back` when the node has been idle for some se
 
 The objects belong together like this::
 
-    _Process                 one: counts the descriptors of all holders, and has the fork hooks
+    _Process                 one: counts the descriptors of all files, and has the fork hooks
       ExclusiveDisk          one for each open directory
         _Lock                keeps its descriptor, because closing it would end the lock
-        _File, _Index        the *holders*, which can give their descriptors back
+        _File                can give its descriptor back
 
-Before a holder opens descriptors, it calls ``_Process.make_room``. If the process is then above its
-budget, the other holders are asked to close theirs, beginning with the one that opened first. A
-holder that is in use declines. So the budget can be exceeded, but no holder waits for it.
+Before a file opens its descriptor, it calls ``_Process.make_room``. If the process is then above
+its budget, the other files are asked to close theirs, beginning with the one that opened first. A
+file that is in use declines. So the budget can be exceeded, but no file waits for it.
 """
 
 import errno
@@ -30,36 +30,17 @@ import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final
 
 from quorumlog._base.runtime.affinity import at_fork
 from quorumlog._base.runtime.cached_reads import WouldBlock, avoids_locks, may_block
 from quorumlog._base.runtime.system import SystemFile, SystemLock, descriptor_limit
 from quorumlog._base.signal_handlers import reraise_interruption
-from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
-from quorumlog.log.key_index.store import Conversion, KeyStore
-from quorumlog.server.control.key_indexes import FileKeyStores
-from quorumlog.types import Buffer, RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog._released.sqlite_store import SqliteKeyStore
+from quorumlog.types import Buffer
 
 _PART_OF_LIMIT: Final = 4
 """The files of all directories together may use the limit of the process divided by this."""
-_INDEX_DESCRIPTORS: Final = 5
-"""Two connections of SQLite with a database and a WAL each, and their shared memory."""
-
-
-class _Holder(Protocol):
-    """An open file or key index. It has ``descriptors`` that it can close, and open again later."""
-
-    descriptors: int
-
-    def give_back(self) -> None:
-        """Close the descriptors, unless they are in use. This never waits for another thread."""
-        ...
 
 
 class _Process:
@@ -67,73 +48,50 @@ class _Process:
     hooks for a fork."""
 
     def __init__(self) -> None:
-        self.inherited_paths: set[str] = set()
-        """The directories whose indexes a parent had open when it forked without the hooks."""
         self.reset()
 
     def reset(self) -> None:
         self.disks: set[ExclusiveDisk] = set()
         self.no_fork = threading.Lock()
-        """Held while a lock or an index exists that its disk does not know yet, and by a fork."""
+        """Held while a lock exists that its disk does not know yet, and by a fork."""
         self._fork = ExitStack()
-        """Undoes :meth:`before_fork` in the parent."""
-        self._is_prepared = False
-        """Whether :meth:`before_fork` has run for the present fork. uWSGI forks without it."""
-        self._holders: dict[_Holder, None] = {}
-        """Those that have descriptors now, in the order in which they have opened them."""
-        self._descriptors = 0
-        """The sum of the descriptors of ``_holders``."""
+        """Undoes :meth:`before_fork` in the parent, if that has run. uWSGI forks without it."""
+        self._open_files: dict[_File, None] = {}
+        """Those that have a descriptor now, in the order in which they have opened it."""
         self._counting = threading.Lock()
-        """Guards both. It is never held during ``give_back``, which calls :meth:`forget`."""
+        """Guards them. It is never held during ``give_back``, which calls :meth:`forget`."""
 
-    def make_room(self, holder: _Holder) -> None:
-        """Count the descriptors that ``holder`` is about to open, and close those of others."""
+    def make_room(self, file: "_File") -> None:
+        """Count the descriptor that ``file`` is about to open, and close those of others."""
         with self._counting:
-            if holder not in self._holders:
-                self._holders[holder] = None
-                self._descriptors += holder.descriptors
+            self._open_files[file] = None
         budget = descriptor_limit() // _PART_OF_LIMIT
-        if self._descriptors <= budget:
+        if len(self._open_files) <= budget:
             return
         with self._counting:
-            oldest_first = list(self._holders)
+            oldest_first = list(self._open_files)
         for other in oldest_first:
-            if self._descriptors <= budget:
+            if len(self._open_files) <= budget:
                 break
-            if other is not holder:
+            if other is not file:
                 other.give_back()
 
-    def forget(self, holder: _Holder) -> None:
-        """``holder`` has closed its descriptors."""
+    def forget(self, file: "_File") -> None:
+        """``file`` has closed its descriptor."""
         with self._counting:
-            if holder in self._holders:
-                del self._holders[holder]
-                self._descriptors -= holder.descriptors
+            self._open_files.pop(file, None)
 
     def before_fork(self) -> None:
-        """Disconnect all key indexes until the fork is done.
-
-        SQLite keeps a table of the files that its process has locked. A child with a copy of that
-        table would damage an index that it opens later.
-        """
         self.no_fork.acquire()
         self._fork.callback(self.no_fork.release)
-        for disk in list(self.disks):
-            for index in list(disk.indexes.values()):
-                self._fork.enter_context(index.store.disconnected())
-        self._is_prepared = True
 
     def after_fork_in_parent(self) -> None:
-        self._is_prepared = False
         self._fork.close()
 
     def after_fork_in_child(self) -> None:
-        """Close the child's copies of files and locks. If the indexes were not disconnected for the
-        fork, note their directories, which this child must then never open."""
+        """Close the child's copies of files and locks."""
         for disk in self.disks:
             disk.disown()
-            if disk.indexes and not self._is_prepared:
-                self.inherited_paths.add(disk.path)
         self.reset()
 
 
@@ -149,20 +107,11 @@ class ExclusiveDisk:
     """The ``Disk`` of the node of the directory ``path``. Any thread may use it.
 
     Attributes:
-        indexes: the key indexes in SQLite, by the Raft group of their partition.
         has_lost_files: even files that have a descriptor must not be used any more.
     """
 
     def __init__(self, path: str) -> None:
-        """Raises WrongContext if this process has inherited the directory's open indexes in a
-        fork."""
-        if path in _process.inherited_paths:
-            raise WrongContext(
-                f"{path} was open with exclusive=1 when the server forked this process: make the "
-                "first call after the fork, or connect without exclusive=1"
-            )
         self.path = path
-        self.indexes: dict[RaftGroupId, _Index] = {}
         self._real = real = InheritingDisk(path)
         self._files: set[_File] = set()
         self._locks: list[_Lock] = []
@@ -203,14 +152,11 @@ class ExclusiveDisk:
 
     def give_back(self) -> None:
         """Close all descriptors that are not in use, except those of the lock."""
-        holders: list[_Holder] = [*self._files, *self.indexes.values()]
-        for holder in holders:
-            holder.give_back()
+        for file in list(self._files):
+            file.give_back()
 
     def close(self) -> None:
         """Close what the node has left open. No thread may use this disk any more."""
-        for index in self.indexes.values():
-            index.close()
         for file in list(self._files):
             file.close()
         _process.disks.discard(self)
@@ -340,8 +286,6 @@ class _File:
         system_file: None while the descriptor is given back.
         has_name: ``path`` leads to this file.
     """
-
-    descriptors = 1
 
     def __init__(
         self,
@@ -487,68 +431,3 @@ class _File:
         _process.forget(self)
         if file is not None:
             file.close()
-
-
-class ExclusiveKeyStores(FileKeyStores):
-    """The key indexes in the directory of ``disk``. Runs are ordinary files of that disk, but the
-    SQLite file of an earlier release is not."""
-
-    _disk: ExclusiveDisk
-
-    def __init__(self, disk: ExclusiveDisk) -> None:
-        super().__init__(disk, disk.path)
-
-    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
-        self._disk.check()
-        return self.files_of(group).open(partial(self._open_sqlite, group))
-
-    def _open_sqlite(self, group: RaftGroupId, path: str) -> KeyStore:
-        with _process.no_fork:
-            self._close(group)
-            index = self._disk.indexes[group] = _Index(self._disk, path)
-        return index.store
-
-    def remove(self, group: RaftGroupId) -> None:
-        self._disk.check()
-        self._close(group)
-        super().remove(group)
-
-    def _close(self, group: RaftGroupId) -> None:
-        index = self._disk.indexes.pop(group, None)
-        if index is not None:
-            index.close()
-
-
-class _Index:
-    """A key index in SQLite as a holder of descriptors. Its store connects again by itself after
-    :meth:`give_back`."""
-
-    descriptors = _INDEX_DESCRIPTORS
-    store: "SqliteKeyStore"
-
-    def __init__(self, disk: ExclusiveDisk, path: str) -> None:
-        # Imported here, because only a conversion needs SQLite.
-        from quorumlog._released.sqlite_store import SqliteKeyStore
-
-        self._disk = disk
-        self._is_open = False
-        try:
-            self.store = SqliteKeyStore(path, before_use_of_path=self._before_use_of_path)
-        except BaseException:
-            _process.forget(self)
-            raise
-        self._is_open = True
-
-    def give_back(self) -> None:
-        if self._is_open:
-            self.store.disconnect_if_unused(then=lambda: _process.forget(self))
-
-    def close(self) -> None:
-        self.store.close()
-        _process.forget(self)
-
-    def _before_use_of_path(self) -> None:
-        """Called by the store before it opens its database, at first and after
-        :meth:`give_back`."""
-        self._disk.check()
-        _process.make_room(self)

@@ -14,7 +14,7 @@ from quorumlog._base.ports import Disk, Executor
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.files import IndexFiles
-from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore, RowBudget
+from quorumlog.log.key_index.store import DamagedIndex, KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import lacks_space, without_advice
 from quorumlog.log.segments.paths import KEY_INDEXES
 from quorumlog.protocol.topic_config import COMPACT
@@ -43,7 +43,7 @@ _OPEN_RETRY_S: Final = 0.1
 class KeyStores(Protocol):
     """The stores of the key indexes of one node. All calls block."""
 
-    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
+    def open(self, group: RaftGroupId) -> KeyStore:
         """Raises DamagedIndex or StorageError: it cannot be opened or created."""
         ...
 
@@ -75,7 +75,7 @@ class FileKeyStores:
     def files_of(self, group: RaftGroupId) -> IndexFiles:
         return IndexFiles(self._disk, self._root, f"{KEY_INDEXES}/{group}", self._budget)
 
-    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
+    def open(self, group: RaftGroupId) -> KeyStore:
         return self.files_of(group).open()
 
     def stored(self) -> Sequence[RaftGroupId]:

@@ -9,7 +9,6 @@ file descriptor, and would delay heartbeats.
 # ruff: noqa: F401
 import google.protobuf.json_format
 
-import quorumlog._released.index_conversion
 import quorumlog._shared.permissions.passwords
 import quorumlog._shared.tables.restoring
 import quorumlog.api.admin.cluster_status
@@ -40,6 +39,7 @@ import quorumlog.log.format.partitioners
 import quorumlog.log.holes.flipped_bits
 import quorumlog.log.key_index.query_read
 import quorumlog.log.key_index.runs.store
+import quorumlog.log.key_index.sqlite_index
 import quorumlog.log.positions.reader
 import quorumlog.protocol.deleted_events
 import quorumlog.protocol.table_results

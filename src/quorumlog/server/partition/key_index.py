@@ -40,12 +40,11 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.key_index.appends import KeyedAppends
-from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex
 from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.recent import RECORD_BYTES, PreparedBatch, RecentKeys
-from quorumlog.log.key_index.store import Conversion, Found, KeyStore
+from quorumlog.log.key_index.store import Found, KeyStore
 from quorumlog.log.throttle import Stopped
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.readiness import KEY_INDEX, Backlog
@@ -102,7 +101,7 @@ class PartitionKeyIndex:
     def __init__(
         self,
         replica: Replica,
-        store: KeyStore | Conversion,
+        store: KeyStore,
         executor: Executor,
         reader: BucketReader,
         pages: KeyPages,
@@ -111,7 +110,7 @@ class PartitionKeyIndex:
         self.replica = replica
         self._executor = executor
         self.uploaded = UploadedRecords(replica, reader)
-        self._index = new_index(replica.log, store, self.uploaded)
+        self._index = KeyIndex(replica.log, store, self.uploaded)
         self.recent = RecentKeys(replica.log, self._index, _MAX_GAP)
         self.appends = KeyedAppends(self.recent)
         self.pages = IndexPages(pages)
@@ -327,16 +326,13 @@ class PartitionKeyIndex:
         """A build merges only when it has to, because merging many runs at once is less work."""
         index, now_s = self._index, asyncio.get_running_loop().time
         is_busy = self.replica.serving and self.recent.held_records > _HELD_RECORDS
-        is_built = index.successor is None and not self._is_building()
-        steps = _MERGE_STEPS if is_busy and is_built else 0
+        steps = _MERGE_STEPS if is_busy and not self._is_building() else 0
         while (steps > 0 or index.is_crowded()) and index.needs_maintenance(now_s()):
             await self._maintain_once(now_s())
             steps -= 1
 
     async def _maintain_once(self, now_s: float) -> None:
-        failure = await self._executor.run(partial(self._index.maintain, now_s))
-        if isinstance(failure, StorageError):  # a conversion reads the log
-            self.replica.reads.report(failure)
+        await self._executor.run(partial(self._index.maintain, now_s))
 
     @property
     def backlog(self) -> Backlog | None:
@@ -350,7 +346,7 @@ class PartitionKeyIndex:
         return Backlog(KEY_INDEX, done, replica.high_watermark.value, self._stall)
 
     def maintain(self) -> None:
-        """Flush, merge or convert the store in the background, as far as that is due. Also report
+        """Flush or merge the store in the background, as far as that is due. Also report
         what the writer of the position files could not read."""
         log = self.replica.log
         if log.needs_positions and log.positions.damage is not None:
@@ -371,9 +367,7 @@ class PartitionKeyIndex:
         index, now_s = self._index, asyncio.get_running_loop().time
         try:
             while self._needs_maintenance():
-                if index.successor is not None and index.successor.lacks_older:
-                    await self._add_some_uploaded(index.successor)
-                elif index.needs_maintenance(now_s()):
+                if index.needs_maintenance(now_s()):
                     await self._maintain_once(now_s())
                 else:
                     await self._check_some_tags()
@@ -406,9 +400,9 @@ class PartitionKeyIndex:
 
     @property
     def missing_records(self) -> int:
-        """About how many records the index, or its conversion, still has to add."""
+        """About how many records the index still has to add."""
         end = self.replica.log.end_offset
-        missing = range(end - (self._index.successor or self._index).missing_records, end)
+        missing = range(end - self._index.missing_records, end)
         return count_offsets(self.replica, missing)
 
     @property
@@ -421,13 +415,10 @@ class PartitionKeyIndex:
         while self.uploaded.is_known and not self.is_closing:
             if self._index.is_damaged or not self.lacks_uploaded:
                 return True
-            await self._add_some_uploaded(self._index)
+            batches = await self.uploaded.batches_from(self._index.covered_index + 1)
+            await self._executor.run(partial(self._index.add_older, batches))
             self._stall = ""
         return False
-
-    async def _add_some_uploaded(self, index: KeyIndex) -> None:
-        batches = await self.uploaded.batches_from(index.covered_index + 1)
-        await self._executor.run(partial(index.add_older, batches))
 
     async def catch_up(self, *, is_repeated: bool = False) -> None:
         """Wait until the index contains everything that is applied now.

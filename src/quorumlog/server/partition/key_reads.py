@@ -126,11 +126,9 @@ def read_page_now(index: PartitionKeyIndex, read: KeyRead | QueryRead) -> Record
     Raises:
         WouldBlock: the node has to read, for example from the disk or after a deletion.
     """
-    replica, recent = index.replica, index.recent
-    committed = committed_of(index)
+    replica, committed = index.replica, committed_of(index)
     has_keys = index.lookups.is_current or index.covered_index >= committed.last_index
-    # The store that a conversion replaces takes locks.
-    if index.is_closing or not has_keys or recent.index.successor is not None:
+    if index.is_closing or not has_keys:
         raise WouldBlock
     try:
         reading = short_reading(index, committed, read)
