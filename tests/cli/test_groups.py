@@ -18,11 +18,14 @@ import pytest
 
 from cli.runner import Outcome
 from quorumlog import Client, RetryLater, deliver_after
-from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_GRACE_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
 from quorumlog.client.defaults import DEFAULT_TTL_S
-from quorumlog.client.groups import job_runner
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
@@ -471,7 +474,7 @@ def test_the_defaults_of_work_are_those_of_the_api() -> None:
     defaults = {each.name: each.default for each in work.params}
     assert defaults["retry_delay_s"] == DEFAULT_RETRY_DELAY_S
     assert defaults["max_retry_delay_s"] == DEFAULT_MAX_RETRY_DELAY_S
-    assert defaults["grace_s"] == job_runner.DEFAULT_GRACE_S
+    assert defaults["grace_s"] == DEFAULT_GRACE_S
     assert defaults["ttl_s"] == DEFAULT_TTL_S
     assert defaults["max_attempts"] == QueueSettings().max_attempts
 

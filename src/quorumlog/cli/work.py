@@ -7,9 +7,6 @@ handler hangs:
 1. At the first signal, it takes no further jobs, and waits ``--grace`` for the running ones.
 2. It gives the unfinished jobs back, and leaves the queue.
 3. If that takes more than ``LEAVE_S`` (4 s), or at a second signal, it exits at once.
-
-A *job* is one delivery of a record to this consumer. A *dead letter* is a record that the queue has
-given up after its last attempt.
 """
 
 import asyncio
@@ -26,7 +23,12 @@ import click
 from click.core import ParameterSource
 
 from quorumlog._base.runtime import callables
-from quorumlog._shared.handlers.defaults import DEFAULT_BATCH_WAIT_S, DEFAULT_RECORD_GRACE_S
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_GRACE_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,
@@ -114,7 +116,7 @@ _UNSUITED: Final = {
     "--retry-delay",
     "retry_delay_s",
     type=Seconds(0),
-    default=1.0,
+    default=DEFAULT_RETRY_DELAY_S,
     show_default=True,
     help="Backoff before the first retry. It doubles with each attempt.",
 )
@@ -122,7 +124,7 @@ _UNSUITED: Final = {
     "--max-retry-delay",
     "max_retry_delay_s",
     type=Seconds(0),
-    default=600.0,
+    default=DEFAULT_MAX_RETRY_DELAY_S,
     show_default=True,
     help="Maximum backoff between retries.",
 )
@@ -136,10 +138,9 @@ _UNSUITED: Final = {
     "--grace",
     "grace_s",
     type=Seconds(0),
-    default=25.0,
+    default=DEFAULT_GRACE_S,
     show_default=True,
-    help="Wait this long for the handlers after a signal, and then release their jobs. Without a "
-    "queue, the default is 20.",
+    help="Wait this long for the handlers after a signal, and then give their records back.",
 )
 @click.option(
     "--ttl",
@@ -274,8 +275,6 @@ def _record_options(options: dict[str, Any]) -> dict[str, Any] | None:
     options["group"] = group_names.get(kind)
     if kind in ("queue", "group"):
         return None
-    if "grace_s" not in given:
-        options["grace_s"] = DEFAULT_RECORD_GRACE_S
     of_records["max_attempts"] = options["max_attempts"] if "max_attempts" in given else 1
     return of_records
 

@@ -3,7 +3,7 @@
 An offset that is committed before the outputs of its record are acknowledged loses them in a crash.
 So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then checks that
 ``lost_count`` has not grown. ``work`` knows the outputs of each record, and waits only for these
-(``handlers/outputs.py``), and for those of unknown origin (``handlers/strays.py``).
+(``handlers/outputs.py``).
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from quorumlog._base.program_warnings import warn_of_loss
-from quorumlog._shared.handlers.strays import Strays
+from quorumlog._shared.handlers.outputs import SharedOutputs
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
@@ -219,7 +219,7 @@ class OutputBarrier(ClientLosses):
     def __init__(self, now_s: Callable[[], float]) -> None:
         super().__init__({})
         self.shutdown = Shutdown(now_s)
-        self.strays = Strays(self.producers)
+        self.shared = SharedOutputs(self.producers)
         self.feeds: dict[Feed, None] = {}
         """Those that read a consumer. Any thread may add one."""
         self.reports: deque[str] = deque()

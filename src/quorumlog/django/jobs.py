@@ -15,7 +15,7 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 
 from quorumlog._base.runtime import affinity, callables
-from quorumlog._shared.handlers.coroutines import awaiting
+from quorumlog._shared.handlers.calls import awaiting
 
 
 @contextmanager

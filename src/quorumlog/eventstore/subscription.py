@@ -16,8 +16,8 @@ from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.scalars import argument
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
+    DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
 from quorumlog.errors import Closed, TimedOut
@@ -70,7 +70,7 @@ class Subscription:
         on_commit: Callable[[int], object] | None = None,
         on_dead_letter: Callable[[Event, BaseException], object] | None = None,
         stop: threading.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        grace_s: float = DEFAULT_GRACE_S,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
@@ -224,7 +224,7 @@ class AsyncSubscription:
         on_dead_letter: Callable[[Event, BaseException], object] | None = None,
         timeout_s: float | None = None,
         stop: asyncio.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        grace_s: float = DEFAULT_GRACE_S,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
@@ -239,8 +239,9 @@ class AsyncSubscription:
             on_commit: gets ``position`` for saving if it has moved, each second and at the end.
             on_dead_letter: gets an event and its last error. When it returns, the work continues.
         """
-        from quorumlog._shared.handlers.drivers import work_in_tasks
+        from quorumlog._shared.handlers.drivers import run_in_tasks
         from quorumlog._shared.handlers.options import RecordOptions
+        from quorumlog._shared.handlers.records import RecordScheduler
         from quorumlog.eventstore.subscription_work import EventOptions, EventSource
 
         options = RecordOptions(
@@ -258,7 +259,7 @@ class AsyncSubscription:
         reader, inbox = self._opened or await self._open()
         source = EventSource(reader, self._cursor, inbox, self._fill, of_events)
         try:
-            await work_in_tasks(source, handler, options, stop)
+            await run_in_tasks(RecordScheduler(source, options), handler, stop)
         finally:
             source.restore()
 

@@ -14,16 +14,17 @@ from typing import Any, Final, NamedTuple
 from quorumlog._base.runtime import callables, checks
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._shared.handlers.defaults import DEFAULT_RETRY_DELAY_S, LAST_COMMIT_S
-from quorumlog._shared.handlers.drivers import work_in_threads
+from quorumlog._shared.handlers.drivers import run_in_threads
 from quorumlog._shared.handlers.failures import RetryLater, span_of
 from quorumlog._shared.handlers.options import RecordOptions
+from quorumlog._shared.handlers.records import RecordScheduler
+from quorumlog._shared.handlers.runner import CallBack
 from quorumlog._shared.handlers.source import (
     ALREADY_WORKING,
-    CallBack,
     Read,
     ReadSize,
-    Runner,
     Source,
+    SourceScheduler,
 )
 from quorumlog._shared.handlers.window import Chunk
 from quorumlog.errors import Closed, TimedOut, WrongContext
@@ -89,8 +90,8 @@ class EventSource(Source):
         self._is_at_end = False
         self._woken = asyncio.Event()
 
-    def attach(self, runner: Runner, call_back: CallBack) -> None:
-        super().attach(runner, call_back)
+    def attach(self, scheduler: SourceScheduler, call_back: CallBack) -> None:
+        super().attach(scheduler, call_back)
         self._inbox.held_at = self._committed
 
     async def open(self) -> None:
@@ -197,7 +198,7 @@ def work_blocking(
 
     source = EventSource(reader, cursor, inbox, fill_in_thread, of_events)
     try:
-        work_in_threads(source, handler, options, stop, background)
+        run_in_threads(RecordScheduler(source, options), handler, stop, background)
     finally:
         background.close(asyncio.sleep(0))  # nothing has to run before the loop ends
         reading.shutdown()

@@ -1,8 +1,8 @@
-"""The headers of records that queues read and write. Their values are text."""
+"""The headers of delayed jobs and of dead letters. Their values are text."""
 
 from datetime import datetime
 from math import ceil
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog._base.scalars import argument, real_number
 from quorumlog.errors import InvalidArgument
@@ -12,21 +12,55 @@ DELAY_MS: Final = "quorumlog-delay-ms"
 DELIVER_AT_MS: Final = "quorumlog-deliver-at-ms"
 """A queue delivers the record at this time, in milliseconds since the Unix epoch."""
 
+# Those of a dead letter, which `dead_letter_headers` makes.
 ORIGIN_TOPIC: Final = "quorumlog-origin-topic"
 ORIGIN_PARTITION: Final = "quorumlog-origin-partition"
 ORIGIN_OFFSET: Final = "quorumlog-origin-offset"
 ORIGIN_TIMESTAMP_MS: Final = "quorumlog-origin-timestamp-ms"
+ORIGIN_VERSION: Final = "quorumlog-origin-version"
 ATTEMPTS: Final = "quorumlog-attempts"
 REASON: Final = "quorumlog-reason"
-"""These six are those of a dead letter."""
-ORIGIN_VERSION: Final = "quorumlog-origin-version"
-"""A dead letter also has this one if its topic has a key index."""
 GROUP: Final = "quorumlog-group"
-"""In a dead letter of ``work``: the consumer group, or empty for a consumer without one."""
+"""It is missing in the dead letters of ``work`` before release 0.7, and of queues before 0.9."""
 COMMIT: Final = "quorumlog-commit"
 """In a dead letter of a consumer group: :class:`~quorumlog.protocol.group_letters.Stamp`."""
 
 MAX_DELAY_S: Final = 10 * 366 * 86_400
+
+
+class Origin(NamedTuple):
+    """Where and when the record of a dead letter was first appended.
+
+    Attributes:
+        version: that of the record within its key, if it is known.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp_ms: int
+    version: int | None
+
+
+def dead_letter_headers(
+    origin: Origin | None, group: str, attempts: int, reason: str
+) -> dict[str, bytes]:
+    """Return the headers that make a copy of a record a dead letter, of ``work`` or of a queue.
+
+    Args:
+        origin: None for a redriven dead letter, which has these headers already.
+        group: the consumer group or the queue. Empty for a consumer without a group.
+    """
+    values: dict[str, object] = {}
+    if origin is not None:
+        values[ORIGIN_TOPIC] = origin.topic
+        values[ORIGIN_PARTITION] = origin.partition
+        values[ORIGIN_OFFSET] = origin.offset
+        values[ORIGIN_TIMESTAMP_MS] = origin.timestamp_ms
+        if origin.version is not None:
+            values[ORIGIN_VERSION] = origin.version
+    values |= {ATTEMPTS: attempts, REASON: reason, GROUP: group}
+    return {name: str(value).encode(errors="replace") for name, value in values.items()}
 
 
 def delay_ms(name: str, delay_s: float) -> int:

@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 import quorumlog
-from quorumlog._shared.handlers.dispatcher import Dispatcher
-from quorumlog._shared.handlers.strays import Strays
+from quorumlog._shared.handlers.outputs import SharedOutputs
+from quorumlog._shared.handlers.records import RecordScheduler
 
 
 @pytest.fixture
@@ -19,7 +19,9 @@ def client():
         yield opened
 
 
-@pytest.fixture(params=[(Dispatcher, "note_end"), (Strays, "_collect")], ids=["calls", "strays"])
+@pytest.fixture(
+    params=[(RecordScheduler, "note_end"), (SharedOutputs, "_read_flags")], ids=["calls", "outputs"]
+)
 def work_with(request, client, monkeypatch):
     """Works, and runs a finalizer once, where a handler thread has a lock."""
     owner, name = request.param

@@ -12,7 +12,7 @@ import pytest
 
 import quorumlog
 from quorumlog._shared.handlers.backlog import Backlog
-from quorumlog._shared.handlers.dispatcher import Dispatcher
+from quorumlog._shared.handlers.records import RecordScheduler
 from support.thorough import times
 
 PARTITIONS = 3
@@ -31,19 +31,19 @@ def frequent_switches():
 
 @pytest.fixture(autouse=True)
 def the_backlog_is_used_with_the_lock(monkeypatch):
-    unlocked, create = [], Dispatcher.__init__
+    unlocked, create = [], RecordScheduler.__init__
 
-    def init(dispatcher, *arguments):
+    def init(scheduler, *arguments):
         class Checked(Backlog):
             def __getattribute__(self, name):
-                if not dispatcher._lock._is_owned():
+                if not scheduler.runner.lock._lock._is_owned():
                     unlocked.append(name)
                 return super().__getattribute__(name)
 
-        create(dispatcher, *arguments)
-        dispatcher.backlog.__class__ = Checked
+        create(scheduler, *arguments)
+        scheduler._backlog.__class__ = Checked
 
-    monkeypatch.setattr(Dispatcher, "__init__", init)
+    monkeypatch.setattr(RecordScheduler, "__init__", init)
     yield
     assert not unlocked
 
@@ -89,10 +89,10 @@ class Service:
 
     def handle(self, consumer, given):
         records = given if isinstance(given, list) else [given]
-        lanes = {(each.partition, each.key) for each in records}
-        for lane in lanes:
-            if self.running.setdefault(lane, records) is not records:
-                self.problems.append(("two calls at once", lane))
+        keys = {(each.partition, each.key) for each in records}
+        for key in keys:
+            if self.running.setdefault(key, records) is not records:
+                self.problems.append(("two calls at once", key))
         try:
             for record in records:
                 self.disturb(consumer, record, is_alone=len(records) == 1)
@@ -103,8 +103,8 @@ class Service:
                 self.handled[record.partition, record.key].append(record.offset)
                 self.done.add(place)
         finally:
-            for lane in lanes:
-                self.running.pop(lane, None)
+            for key in keys:
+                self.running.pop(key, None)
 
     def disturb(self, consumer, record, is_alone):
         place = record.partition, record.offset

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog import InvalidArgument
+from quorumlog import InvalidArgument, Reject
 from quorumlog.client.groups.letters import counting, redriving
 from quorumlog.client.tables import ClusterTable
 from quorumlog.protocol import group_keys as keys
@@ -35,6 +35,24 @@ async def test_a_redriven_record_is_the_original_and_can_die_again(cluster, clie
     assert await records_of(client, "in") == [first]
     with pytest.raises(InvalidArgument, match="does not read"):
         await group.redrive("dead")
+
+
+@on_nodes(1)
+async def test_a_group_and_a_queue_make_the_same_dead_letter(cluster, client):
+    async def handle(_):
+        queue.stop()
+        raise Reject("ä" * 500)
+
+    await fill(client, "in", 1, 1)
+    async with client.queue("in", "q") as queue:
+        await queue.work(handle)
+    await run(client, handle)
+    await until(lambda: records_of(client, "in.q.dead-letters"))
+    [of_queue] = [dict(each.headers) for each in await records_of(client, "in.q.dead-letters")]
+    [of_group] = [dict(each.headers) for each in await records_of(client, "dead")]
+    assert (of_queue.pop(headers.GROUP), of_group.pop(headers.GROUP)) == (b"q", b"g")
+    del of_group[headers.COMMIT]
+    assert of_queue == of_group
 
 
 @on_nodes(1)

@@ -33,7 +33,7 @@ async def test_a_python_member_continues_after_the_acknowledged_records(
     client, calls, monkeypatch, acknowledges
 ):
     if not acknowledges:
-        monkeypatch.setattr("quorumlog.server.gateway.group_member.DEFAULT_RECORD_GRACE_S", 0.0)
+        monkeypatch.setattr("quorumlog.server.gateway.group_member.DEFAULT_GRACE_S", 0.0)
     topic = (await client.create_topic(uuid4().hex, partitions=2)).name
 
     async def append_to_both():

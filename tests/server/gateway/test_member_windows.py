@@ -112,7 +112,7 @@ async def test_the_records_of_a_moved_partition_leave_the_window(
     client, pair, calls, monkeypatch, gives_back
 ):
     grace_s = 3600.0 if gives_back else 0.0
-    monkeypatch.setattr("quorumlog.server.gateway.group_member.DEFAULT_RECORD_GRACE_S", grace_s)
+    monkeypatch.setattr("quorumlog.server.gateway.group_member.DEFAULT_GRACE_S", grace_s)
     for partition in (0, 1):
         await send(client, pair, [b"v"], partition)
     member = await calls.join(pair, pair, window=2)

@@ -15,7 +15,7 @@ from faststream.exceptions import SetupError
 
 from quorumlog import ConfigError
 from quorumlog._base.runtime import callables
-from quorumlog._shared.handlers.coroutines import finished
+from quorumlog._shared.handlers.calls import finished
 from quorumlog_faststream.sources import Delivery
 
 DELIVERY: Final[ContextVar[Delivery]] = ContextVar("delivery")

@@ -1,128 +1,107 @@
-"""Calls a handler for records, in a task or in a thread.
+"""A *call*: inputs on their way through a handler, in a task or in a thread.
 
-A task or a change of threads costs as much as a hundred records. So without batches and
-concurrency, one :class:`Call` passes many records to the handler in a row, for a slice of time.
+An *input* is one argument of the handler: a record, a batch of records, an event or a job. A task
+or a change of threads costs as much as a hundred records, so one call can pass many inputs to the
+handler in a row. The loops in :meth:`Call.run` and :meth:`Call.run_async` are all that the runner
+does for each of them: they take no lock, and create no object.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import closing, contextmanager
+from contextvars import copy_context
+from functools import partial
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from quorumlog._base.runtime import affinity, callables
-from quorumlog._shared.handlers.activity import Activity, current_activity
-from quorumlog._shared.handlers.coroutines import finished
-from quorumlog._shared.handlers.lots import Lot, Run, part_of
-from quorumlog._shared.handlers.options import HANDLER, RecordOptions
-from quorumlog._shared.handlers.outputs import HandlerOutputs, current_outputs
-from quorumlog._shared.handlers.source import Source
+from quorumlog._base.runtime.logger import text_of
+from quorumlog._shared.handlers.options import HANDLER, MAX_CONCURRENCY
+from quorumlog._shared.handlers.outputs import HandlerOutputs, SharedOutputs, current_outputs
+from quorumlog._shared.handlers.threads import (
+    Activity,
+    HandlerThreads,
+    current_activity,
+    note_function,
+)
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.tracing import hooks
 
-SLICE_S: Final = 0.005
+MAX_RUN_S: Final = 0.005
+"""Inputs and calls follow each other for this long before the event loop gets to run."""
+
+_NO_LOOP: Final = ("no running event loop", "no current event loop")
+"""The messages of asyncio, which has no class for this error."""
+
+AsyncHandler = Callable[[Any], Awaitable[object]]
 
 
 class StopEvent(Protocol):
     def is_set(self) -> bool: ...
 
 
-class Call:
-    """Records on their way through the handler.
+class Consumer(Protocol):
+    """Whatever has the method ``stop`` that the program calls."""
+
+    @property
+    def is_stopped(self) -> bool: ...
+
+
+class CallSetup(NamedTuple):
+    """What all calls of one ``work`` share. Any thread may use each of these.
 
     Attributes:
-        lot: keeps the lanes of the records, until the backlog gets it back.
-        runs: the places of the records in the window.
-        inputs: the arguments for the handler: the records, or one list of them.
-        error: what the handler has raised for the first input that is not handled.
-        has_handler: it counts towards the concurrency.
-        is_refused: ``error`` says that the handler cannot run at all.
-        committed_count: the records that a transaction of the handler has finished.
-        finished_count: those that have left the window, perhaps before the call has ended.
-        handled_limit: the records from this index on are not handled, even if the handler returns.
-        has_lost_strays: the records are repeated, because of a loss outside the handler's context.
-        is_cut_off: one of its partitions was given up, so its error says nothing.
-        void_from: by partition, the offset from which its records have left the window.
-        overtaken: the partitions in which a seek from elsewhere repeats its present input.
+        group: for the spans.
+        now_s: a monotonic clock.
     """
 
-    def __init__(
-        self, lot: Lot, source: Source, options: RecordOptions, stop: StopEvent | None
-    ) -> None:
-        """Take the first records of ``lot``."""
-        self.lot = lot
-        self.records, self.error = _records_of(lot, source)
-        records = self.records
-        self.runs = lot.runs if len(records) == lot.size else part_of(lot.runs, 0, len(records))
-        self.inputs = records if options.batch_size is None else [list(records)]
-        self.input_size = len(records) // len(self.inputs)
-        self.outputs = HandlerOutputs()
+    consumer: Consumer
+    stop: StopEvent | None
+    shared_outputs: SharedOutputs
+    group: str | None
+    now_s: Callable[[], float]
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the program has asked for a stop."""
+        return self.consumer.is_stopped or (self.stop is not None and self.stop.is_set())
+
+
+class Call:
+    """The handler gets the inputs in order, until one fails or the call is told to end.
+
+    Attributes:
+        error: what the handler has raised for the first input that is not handled. If it is set
+            before :meth:`begin`, the handler is not called.
+        has_slot: it counts towards the concurrency.
+        is_refused: ``error`` says that the handler cannot run at all.
+        is_cut_off: it was given up. No input is handled after that, and its error says nothing.
+    """
+
+    def __init__(self, inputs: list[Any], setup: CallSetup) -> None:
+        self.inputs = inputs
+        self.error: BaseException | None = None
+        self.outputs = HandlerOutputs(setup.shared_outputs)
         self.activity = Activity()
-        self.has_handler = True
-        self.has_begun = self.is_refused = self.has_lost_strays = self.is_cut_off = False
-        self.handled_limit = len(records)
-        self.committed_count = self.finished_count = 0
+        self.has_slot = True
+        self.has_begun = self.is_refused = self.is_cut_off = False
         self.duration_s = self._called_s = 0.0
-        self.void_from: dict[Hashable, float] = {}
-        self.overtaken: tuple[Hashable, ...] = ()
-        self._source = source
-        self._strays = source.client.strays
-        self._stop = stop
-        self.began_s = source.now_s()
-        self._until_s = self.began_s + SLICE_S
-
-    @property
-    def handled_count(self) -> int:
-        returned_count = min(self.outputs.input_index * self.input_size, self.handled_limit)
-        return max(returned_count, self.committed_count, self.finished_count)
-
-    @property
-    def begun_count(self) -> int:
-        """The records that the handler has got, or is about to get."""
-        has_current = self.outputs.is_open or self.error is not None or self.is_cut_off
-        return (self.outputs.input_index + has_current) * self.input_size
-
-    @property
-    def current_records(self) -> list[Any]:
-        """Those of the input for which the handler has not returned."""
-        return self.input_at(self.outputs.input_index)
-
-    def input_at(self, index: int) -> list[Any]:
-        return self.records[index * self.input_size : (index + 1) * self.input_size]
-
-    def in_window(self, start: int, stop: int) -> list[Run]:
-        """The records between two indexes, without the void ones."""
-        is_all = start == 0 and stop >= len(self.records)
-        runs = self.runs if is_all else part_of(self.runs, start, stop)
-        if not self.void_from:
-            return runs
-        lot = Lot(runs)
-        lot.remove_if(lambda run, offset: offset >= self.void_from.get(run.partition, inf))
-        return lot.runs
-
-    def note_other_seek(self, partition: Hashable, offset: int) -> None:
-        """Another handler, or the program, has moved ``partition`` to ``offset``."""
-        for run in part_of(self.runs, 0, self.begun_count):
-            if run.partition == partition and any(each >= offset for each in run.offsets):
-                self.overtaken = tuple({*self.overtaken, partition})
-
-    def keys(self) -> list[Run]:
-        """Its records with their keys, which the runs of a single lane do not have."""
-        keys = map(self._source.key_of, self.records)
-        return [run._replace(keys=dict(zip(run.offsets, keys, strict=False))) for run in self.runs]
+        self.created_s = setup.now_s()
+        self._setup = setup
+        self._until_s = self.created_s + MAX_RUN_S
 
     def has_succeeded(self) -> bool:
-        """After its end: whether its whole lot is handled, and its lanes may go on at once."""
-        watch = self.outputs.watch
-        if self.error is not None or self.void_from or (watch is not None and watch.failures):
-            return False
-        return self.handled_count == self.lot.size
+        """After its end: whether all inputs are handled."""
+        return self.outputs.input_index == len(self.inputs) and not self.is_cut_off
 
     def begin(self, now_s: float) -> None:
-        """From now on its handler counts as running, unless its record is undecodable."""
+        """From now on its handler counts as running."""
         self._called_s = now_s
         if self.error is None:
             self.has_begun = self.activity.is_open = True
-            self.watch_strays()
+            self.outputs.begin_sharing()
 
     def make_current(self) -> None:
         """What is produced or passed to a thread in the present context belongs to this call."""
@@ -132,49 +111,37 @@ class Call:
     def end(self, now_s: float) -> None:
         self.activity.is_open = self.outputs.is_open = False
         self.duration_s = now_s - self._called_s
-        self.end_watch()
+        self.outputs.end_sharing()
 
-    def watch_strays(self) -> None:
-        if self._strays is not None:
-            self.outputs.watch = self._strays.begin()
-
-    def end_watch(self) -> None:
-        if self._strays is not None and self.outputs.watch is not None:
-            self._strays.end(self.outputs.watch)
-
-    def end_slice(self) -> None:
+    def end_after_input(self) -> None:
         """Begin no further input."""
         self._until_s = -inf
 
-    def leave_unhandled(self) -> None:
-        """Its present input is not handled, even if the handler returns."""
-        self.handled_limit = min(self.handled_limit, self.handled_count)
-        self.end_slice()
-
     def run(self, handler: Callable[[Any], object]) -> None:
         """Call a plain function, in the present thread."""
-        outputs, stop = self.outputs, self._stop
-        cursor, now_s = self._source.cursor, self._source.now_s
+        outputs, setup = self.outputs, self._setup
+        consumer, stop, now_s = setup.consumer, setup.stop, setup.now_s
         tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
         forks = affinity.forks()
         try:
             for each in () if self.is_cut_off else self.inputs:
                 if tracer is None:
                     result = handler(each)
+                    if result is not None:
+                        self._join(result)
                 else:
-                    with tracer.process(each, self._source.group):
-                        result = handler(each)
-                if result is not None:
-                    self._check(callables.ran, callables.joined(result))
+                    with tracer.process(each, setup.group):
+                        self._join(handler(each))
                 if outputs.uncommitted:
                     raise _transaction_failure(outputs)
                 outputs.input_index += 1
-                if cursor.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
+                if consumer.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
                     break
                 if affinity.forks() != forks:
                     break
         except BaseException as error:
             self.error = error
+        # If the handler forks, the child returns here too. It must not take further inputs.
         if affinity.forks() != forks:
             affinity.exit_child(self.error)
 
@@ -182,11 +149,11 @@ class Call:
         self.make_current()
         self.run(handler)
 
-    async def run_async(self, handler: Callable[[Any], Awaitable[object]]) -> None:
+    async def run_async(self, handler: AsyncHandler) -> None:
         """As :meth:`run`, for a coroutine function."""
-        outputs, stop = self.outputs, self._stop
+        outputs, setup = self.outputs, self._setup
         outputs.task_id = id(asyncio.current_task())
-        cursor, now_s = self._source.cursor, self._source.now_s
+        consumer, stop, now_s = setup.consumer, setup.stop, setup.now_s
         tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
         forks = affinity.forks()
         try:
@@ -194,8 +161,8 @@ class Call:
                 if tracer is None:
                     result = await handler(each)
                 else:
-                    with tracer.process(each, self._source.group):
-                        result = await handler(each)
+                    with tracer.process(each, setup.group):
+                        result = await finished(await handler(each))
                 if result is not None:
                     self._check(callables.refuse_generator, await finished(result))
                 # A handler that catches its cancellation returns without having finished.
@@ -204,14 +171,15 @@ class Call:
                 if outputs.uncommitted:
                     raise _transaction_failure(outputs)
                 outputs.input_index += 1
-                if cursor.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
+                if consumer.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
                     break
-        except GeneratorExit:
-            raise
         except BaseException as error:
             self.error = error
         if affinity.forks() != forks:
             affinity.exit_child(self.error)
+
+    def _join(self, result: object) -> None:
+        self._check(callables.ran, callables.joined(result))
 
     def _check(self, check: Callable[[str, object], object], result: object) -> None:
         try:
@@ -231,18 +199,91 @@ def _transaction_failure(outputs: HandlerOutputs) -> Exception:
     )
 
 
-def _records_of(lot: Lot, source: Source) -> tuple[list[Any], BaseException | None]:
-    """Those of its next call. An undecodable record gets a call of its own, with its error."""
-    records: list[Any] = []
-    for run in part_of(lot.runs, 0, lot.call_size) if lot.pieces else lot.runs:
-        window = source.window.partitions[run.partition]
-        if not source.has_undecodable and (
-            not window.spent or window.spent.isdisjoint(run.offsets)
-        ):
-            records += map(window.unfinished.__getitem__, run.offsets)
-            continue
-        for record in map(window.record, run.offsets):
-            if (error := source.decoding_error(record)) is not None:
-                return (records, None) if records else ([record], error)
-            records.append(record)
-    return records, None
+# -- asynchronous handlers ---------------------------------------------------------------------
+
+
+@contextmanager
+def awaiting(handler: Callable[[Any], object]) -> Iterator[AsyncHandler]:
+    """Yield a function that returns when an ``async def`` handler has run to its end, also if a
+    decorator has made it a plain function, or if it returns a coroutine, a task or a future."""
+
+    async def call(argument: object) -> object:
+        result = await cast("Awaitable[object]", handler(argument))
+        return None if result is None else await finished(result)
+
+    if callables.is_async(handler):
+        yield call
+    else:
+        with closing(HandlerThreads(MAX_CONCURRENCY)) as threads:
+            yield _Decorated(handler, threads).call
+
+
+async def finished(result: object) -> object:
+    """Wait for the work that a handler has returned. Other awaitables are only values here."""
+    while True:
+        if isinstance(result, Future):  # the work runs in a thread
+            note_function(result)
+            result = await asyncio.wrap_future(result)
+        elif inspect.iscoroutine(result) or asyncio.isfuture(result):
+            result = await result
+        else:
+            return result
+
+
+class _Decorated:
+    """A handler whose plain wrapper hides an ``async def`` function.
+
+    The wrapper either returns an awaitable, or runs the coroutine itself, as with ``asyncio.run``.
+    Only a call tells which. So calls are made in a thread, where the second kind works, until the
+    handler has returned an awaitable. From then on they are made in the event loop.
+    """
+
+    def __init__(self, handler: Callable[[Any], object], threads: HandlerThreads) -> None:
+        self._handler = handler
+        self._threads = threads
+        self._is_for_loop = False
+
+    async def call(self, argument: object) -> object:
+        result = (
+            self._handler(argument) if self._is_for_loop else await self._call_in_thread(argument)
+        )
+        if inspect.isawaitable(result) and not isinstance(result, Future):
+            self._is_for_loop = True
+            result = await result
+        return await finished(result)
+
+    async def _call_in_thread(self, argument: object) -> object:
+        context = copy_context()
+        try:
+            result = await self._threads.call(context, self._handler, argument)
+        except RuntimeError as error:
+            if not any(each in text_of(error) for each in _NO_LOOP):
+                raise
+            # The wrapper needs an event loop, for example to create a task. So call it again here.
+            return self._handler(argument)
+        for variable, value in context.items():
+            variable.set(value)  # the decorator may have set it for the coroutine
+        return result
+
+
+def limited(handler: AsyncHandler, timeout_s: float | None) -> AsyncHandler:
+    """Return a handler that raises TimeoutError if it is late, even if it catches its
+    cancellation."""
+    return handler if timeout_s is None else partial(_within, timeout_s, handler)
+
+
+def late_message(timeout_s: float) -> str:
+    return f"the handler has not ended within {timeout_s:g} s"
+
+
+async def _within(timeout_s: float, handler: AsyncHandler, argument: object) -> object:
+    try:
+        async with asyncio.timeout(timeout_s) as timeout:
+            result = await handler(argument)
+    except TimeoutError as error:
+        if timeout.expired():
+            error.args = (late_message(timeout_s),)
+        raise
+    if timeout.expired():
+        raise TimeoutError(late_message(timeout_s))
+    return result

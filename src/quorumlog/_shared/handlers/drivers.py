@@ -1,9 +1,9 @@
-"""Runs a :class:`RecordRunner` for a program with asyncio, or for one with threads."""
+"""Runs a :class:`Runner` for a program with asyncio, or for one with threads."""
 
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final
@@ -12,64 +12,55 @@ from quorumlog._base.runtime import callables
 from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.tasks import start_task
 from quorumlog._base.runtime.unpatched import Empty, SimpleQueue
-from quorumlog._shared.handlers.activity import WatchedExecutors
-from quorumlog._shared.handlers.calls import Call
-from quorumlog._shared.handlers.coroutines import awaiting
+from quorumlog._shared.handlers.calls import Call, awaiting, limited
 from quorumlog._shared.handlers.options import (
-    RecordOptions,
     check_for_tasks,
     check_for_threads,
-    check_signature,
 )
-from quorumlog._shared.handlers.runner import InThreads, RecordRunner
-from quorumlog._shared.handlers.source import Source
-from quorumlog._shared.handlers.threads import HandlerThreads
-from quorumlog._shared.handlers.timeouts import limited
+from quorumlog._shared.handlers.runner import InThreads, Runner, Scheduler
+from quorumlog._shared.handlers.threads import HandlerThreads, WatchedExecutors
 from quorumlog.errors import Closed
 
 _STOP_CHECK_S: Final = 0.05
 
 
-async def work_in_tasks(
-    source: Source,
-    handler: Callable[[Any], Any],
-    options: RecordOptions,
-    stop: asyncio.Event | None,
+async def run_in_tasks(
+    scheduler: Scheduler[Any], handler: Callable[[Any], Any], stop: asyncio.Event | None
 ) -> None:
     """Work in the running event loop."""
     check_for_tasks(handler, stop)
-    check_signature(handler)
 
     async def call_back(function: Callable[[], object]) -> None:
         await callables.completed("a callback", function())
 
-    with awaiting(handler) as awaited, WatchedExecutors.of_running_loop():
-        if options.timeout_s is not None or not callables.is_async(handler):
-            handler = limited(awaited, options.timeout_s)
-        runner = RecordRunner(source, options, stop, can_cancel=True)
-        source.attach(runner, call_back)
+    timeout_s = scheduler.options.timeout_s
+    with (
+        awaiting(handler) as awaited,
+        WatchedExecutors.of_running_loop() if scheduler.keeps_order else nullcontext(),
+    ):
+        if timeout_s is not None or not callables.is_async(handler):
+            handler = limited(awaited, timeout_s)
+        runner = Runner(scheduler, stop, can_cancel=True)
         stopping = start_task((stop or asyncio.Event()).wait())
         stopping.add_done_callback(lambda _: runner.end())
         try:
-            error = await runner.run(partial(Call.run_async, handler=handler))
+            error = await runner.run(partial(Call.run_async, handler=handler), call_back)
         finally:
             stopping.cancel()
     if error is not None:
         raise error
 
 
-def work_in_threads(
-    source: Source,
+def run_in_threads(
+    scheduler: Scheduler[Any],
     handler: Callable[[Any], object],
-    options: RecordOptions,
     stop: threading.Event | None,
     background: BackgroundLoop,
 ) -> None:
-    """Work in ``background``. The calling thread runs the callbacks, and with a concurrency of 1
-    the handler, which can therefore use that thread's database connection."""
+    """Work in ``background``. The calling thread runs the callbacks. If the scheduler says so, it
+    also runs the handler, which can therefore use that thread's database connection."""
     is_set = check_for_threads(handler, stop)
-    check_signature(handler)
-    work = _ThreadWork(source, handler, options, stop)
+    work = _ThreadWork(scheduler, handler, stop)
     try:
         background.call(work.start)
         while not work.has_ended and not is_set():
@@ -146,18 +137,16 @@ class _ThreadWork:
 
     def __init__(
         self,
-        source: Source,
+        scheduler: Scheduler[Any],
         handler: Callable[[Any], object],
-        options: RecordOptions,
         stop: threading.Event | None,
     ) -> None:
         self.caller = _CallingThread()
         # Other kinds of events could block the event loop.
         plain_stop = stop if type(stop) is threading.Event else None
-        self.runner = RecordRunner(source, options, plain_stop, can_cancel=False)
-        self._source = source
+        self.runner = Runner(scheduler, plain_stop, can_cancel=False)
+        self._scheduler = scheduler
         self._handler = handler
-        self._concurrency = options.concurrency
         self._task: asyncio.Task[BaseException | None] | None = None
 
     @property
@@ -186,12 +175,10 @@ class _ThreadWork:
             self._task.cancel()
 
     async def _run(self) -> BaseException | None:
-        if self._concurrency == 1:
-            self._source.attach(self.runner, self._call_back)
-            return await self.runner.run(self._invoke)
-        with closing(HandlerThreads(self._concurrency)) as threads:
-            self._source.attach(self.runner, self._call_back)
-            error = await self.runner.run(InThreads(threads, self._handler))
+        if self._scheduler.uses_calling_thread:
+            return await self.runner.run(self._invoke, self._call_back)
+        with closing(HandlerThreads(self._scheduler.options.concurrency)) as threads:
+            error = await self.runner.run(InThreads(threads, self._handler), self._call_back)
             if error is not None:
                 threads.abandon()
             return error

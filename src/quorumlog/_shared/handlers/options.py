@@ -22,7 +22,7 @@ HANDLER: Final = "the handler"
 
 @dataclass(frozen=True, slots=True)
 class WorkOptions:
-    """The arguments of ``AsyncQueue.work``, which describes them.
+    """The arguments that each ``work`` has.
 
     Attributes:
         survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work. The
@@ -67,7 +67,7 @@ class RecordOptions(WorkOptions):
         checks.number("max_attempts", self.max_attempts)
 
 
-def check_signature(handler: Callable[..., object]) -> None:
+def _check_signature(handler: Callable[..., object]) -> None:
     """Raise InvalidArgument if ``handler`` cannot be called with one argument."""
     try:
         # A decorator may supply the other arguments of the function that it wraps.
@@ -80,7 +80,7 @@ def check_signature(handler: Callable[..., object]) -> None:
         raise InvalidArgument(f"{HANDLER} must take one argument: {error}") from None
 
 
-def check_for_tasks(handler: object, stop: object) -> None:
+def check_for_tasks(handler: Callable[..., object], stop: object) -> None:
     """Raise InvalidArgument unless these suit the ``work`` of an asyncio class."""
     callables.check_function(HANDLER, handler)
     if not callables.wraps_async(handler):
@@ -90,9 +90,12 @@ def check_for_tasks(handler: object, stop: object) -> None:
         )
     if not isinstance(stop, asyncio.Event | None):
         raise InvalidArgument(f"stop must be an asyncio.Event, not {stop!r:.80}")
+    _check_signature(handler)
 
 
-def check_for_threads(handler: object, stop: threading.Event | None) -> Callable[[], bool]:
+def check_for_threads(
+    handler: Callable[..., object], stop: threading.Event | None
+) -> Callable[[], bool]:
     """As :func:`check_for_tasks`, for a synchronous class. Returns a test of ``stop``."""
     callables.check_function(HANDLER, handler)
     if callables.is_async(handler):
@@ -102,5 +105,6 @@ def check_for_threads(handler: object, stop: threading.Event | None) -> Callable
     stop = threading.Event() if stop is None else stop
     if not hasattr(stop, "wait") or callables.is_async(stop.wait):
         raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
+    _check_signature(handler)
     # `Event.wait` takes a lock, for which `stop.set()` in a signal handler would wait for ever.
     return stop.is_set if type(stop) is threading.Event else partial(stop.wait, 0)

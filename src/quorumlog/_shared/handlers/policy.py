@@ -43,8 +43,8 @@ def is_unserved(error: BaseException) -> bool:
     return any(isinstance(each, _UNSERVED) for each in causes(error))
 
 
-class Blame(Enum):
-    """What a call that has not finished its record costs that record."""
+class Cause(Enum):
+    """Why a call has not finished its input, and what that costs the input."""
 
     FAILED = "failed"
     """One attempt."""
@@ -54,10 +54,10 @@ class Blame(Enum):
     """Nothing."""
 
 
-class Judgement(NamedTuple):
+class Decision(NamedTuple):
     """``delay_s`` is the one that the handler has asked for."""
 
-    blame: Blame
+    cause: Cause
     ends_work: bool = False
     delay_s: float | None = None
     is_outage: bool = False
@@ -65,7 +65,7 @@ class Judgement(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class FailurePolicy:
-    """Judges exceptions. The flags are where queues have always differed from the others.
+    """Decides what an exception of a handler means. The flags are where queues differ.
 
     Attributes:
         has_outage: whether the cluster has failed to serve the client in the last seconds given.
@@ -80,9 +80,9 @@ class FailurePolicy:
     waits_for_cluster: bool = True
     has_other_takers: bool = False
 
-    def judge(
+    def decide(
         self, raised: BaseException, duration_s: float, *, is_undecodable: bool = False
-    ) -> Judgement:
+    ) -> Decision:
         """``is_undecodable``: the codec has failed for the handler's own record."""
         error, found = unwrapped(raised), list(causes(raised))
 
@@ -90,30 +90,30 @@ class FailurePolicy:
             return any(isinstance(each, kinds) for each in found)
 
         if not isinstance(error, Exception | asyncio.CancelledError):
-            return Judgement(Blame.FAILED, ends_work=not self.options.survives)
+            return Decision(Cause.FAILED, ends_work=not self.options.survives)
         if (later := postponement(error)) is not None:
-            return Judgement(Blame.NOT_NOW, delay_s=later.delay_s)
+            return Decision(Cause.NOT_NOW, delay_s=later.delay_s)
         is_unknown_event = isinstance(error, UndecodableEvent) and not self.has_other_takers
         if isinstance(error, Rejection) or is_undecodable or is_unknown_event:
-            return Judgement(Blame.REJECTED)
+            return Decision(Cause.REJECTED)
         if has(*_LOSSES) or (has(*_SETUP_ERRORS) and not self.has_other_takers):
-            return Judgement(Blame.NOT_NOW, ends_work=True)
+            return Decision(Cause.NOT_NOW, ends_work=True)
         # A time limit says nothing about who was slow. The cluster was, unless it has left the
         # handler half of its time.
         is_timeout = has(TimeoutError, asyncio.CancelledError)
         if is_unserved(error) or (is_timeout and self.has_outage(duration_s / 2)):
-            return Judgement(Blame.NOT_NOW, ends_work=not self.waits_for_cluster, is_outage=True)
-        return Judgement(Blame.FAILED)
+            return Decision(Cause.NOT_NOW, ends_work=not self.waits_for_cluster, is_outage=True)
+        return Decision(Cause.FAILED)
 
-    def delay_s(self, judgement: Judgement, attempts: int, postponed_s: float) -> float:
+    def delay_s(self, decision: Decision, attempts: int, postponed_s: float) -> float:
         """The time until the next call. ``postponed_s``: for how long it has been "not now"."""
         options = self.options
         # The jitter keeps records that have failed together from coming back together.
         jitter = self.rng.uniform(1.0, 1.2)
-        if judgement.blame is not Blame.NOT_NOW:
+        if decision.cause is not Cause.NOT_NOW:
             return delay_after(attempts, options.retry_delay_s * jitter, options.max_retry_delay_s)
-        if judgement.delay_s is not None:
-            return judgement.delay_s
+        if decision.delay_s is not None:
+            return decision.delay_s
         grown_s = min(postponed_s + options.retry_delay_s, MAX_NOT_NOW_S) / jitter
         return min(max(options.retry_delay_s, grown_s), options.max_retry_delay_s)
 

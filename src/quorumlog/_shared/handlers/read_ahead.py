@@ -80,7 +80,7 @@ class ReadAhead:
         for partition, own in self._window.partitions.items():
             self.review(partition)
             is_blocked = (
-                partition in self._source.held_back and partition not in self._backlog.turns
+                partition in self._source.held_back and partition not in self._backlog.ready
             )
             if not is_blocked or partition in self._stalled:
                 continue
@@ -90,7 +90,7 @@ class ReadAhead:
                 self._source.set_stalled(partition, True)
 
     def _has_enough(self, partition: Hashable) -> bool:
-        if self._backlog.fresh_count(partition) >= self._wanted:
+        if self._backlog.unblocked_count(partition) >= self._wanted:
             return True
         if (own := self._window.partitions.get(partition)) is None:
             return False

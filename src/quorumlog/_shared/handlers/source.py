@@ -1,24 +1,22 @@
-"""What the record runner needs from a consumer or a subscription."""
+"""What the scheduler for records needs from a consumer or a subscription."""
 
 import asyncio
 import random
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from quorumlog._base.runtime.cursor import Stoppable
 from quorumlog._base.runtime.metrics import Histogram
-from quorumlog._shared.handlers.activity import Activity
+from quorumlog._shared.handlers.backlog import Part
 from quorumlog._shared.handlers.defaults import DEFAULT_COMMIT_S
-from quorumlog._shared.handlers.lots import Run
-from quorumlog._shared.handlers.strays import Strays
+from quorumlog._shared.handlers.outputs import SharedOutputs
+from quorumlog._shared.handlers.runner import CallBack
+from quorumlog._shared.handlers.threads import Activity
 from quorumlog._shared.handlers.window import Chunk, Window
 
 ALREADY_WORKING: Final = "`work` is running already: call it once, with `concurrency`"
-
-CallBack = Callable[[Callable[[], object]], Awaitable[None]]
-"""Runs a callback of the program to its end, in the thread where the program expects it."""
 
 Read = tuple[Hashable, Chunk, Sequence[Any]]
 """A partition, a chunk of it, and the decoded records of that."""
@@ -27,8 +25,8 @@ ReadSize = Callable[[Hashable, int], int]
 """Gets a partition and the average bytes of its next records, and returns how many to take."""
 
 
-class Runner(Protocol):
-    """The part of ``RecordRunner`` that a consumer needs."""
+class SourceScheduler(Protocol):
+    """The part of ``RecordScheduler`` that a consumer needs."""
 
     def add(self, reads: Iterator[Read]) -> None: ...
 
@@ -38,7 +36,7 @@ class Runner(Protocol):
 
     def note_seek(self, partition: Hashable, offset: int) -> None: ...
 
-    def beside_reading(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]": ...
+    def start_reader(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]": ...
 
     async def release(self, partitions: Collection[Hashable], grace_s: float) -> None: ...
 
@@ -48,7 +46,7 @@ class Runner(Protocol):
 
     def refuse_transaction(self, error: Exception) -> None: ...
 
-    def hurry(self, partition: Hashable, offset: int) -> None: ...
+    def retry_now(self, partition: Hashable, offset: int) -> None: ...
 
     def slow_calls(self, min_s: float) -> Iterator[tuple[Hashable, int, float]]: ...
 
@@ -66,9 +64,10 @@ class Metrics(Protocol):
 
 
 class ClientState(NamedTuple):
-    """What handlers need to know of their client. An embedded store has the defaults."""
+    """What handlers need to know of their client. An embedded store has no producers, and the
+    defaults."""
 
-    strays: Strays | None = None
+    outputs: SharedOutputs
     has_outage: Callable[[float], bool] = lambda _: False
     metrics: Metrics | None = None
 
@@ -78,7 +77,7 @@ class Source(ABC):
 
     Attributes:
         window: the records that were read. No commit may pass an unfinished one.
-        held_back: the partitions of which the runner wants no more records for now.
+        held_back: the partitions of which the scheduler wants no more records for now.
         has_undecodable: some record has had a :meth:`decoding_error`.
         left_running: the calls that have outlasted a ``work``. The consumer keeps them.
         key_of: records of one partition with equal keys are handled in order. None is no key.
@@ -93,7 +92,7 @@ class Source(ABC):
     stores_ranges = False
 
     def __init__(
-        self, cursor: Stoppable, left_running: dict[Activity, list[Run]], *, has_dead_letters: bool
+        self, cursor: Stoppable, left_running: dict[Activity, list[Part]], *, has_dead_letters: bool
     ) -> None:
         self.cursor = cursor
         self.left_running = left_running
@@ -101,7 +100,7 @@ class Source(ABC):
         self.has_undecodable = False
         self.window = Window()
         self.held_back: set[Hashable] = set()
-        self.client = ClientState()
+        self.client = ClientState(SharedOutputs({}))
         self.group: str | None = None
         self.name = ""
         self.commit_interval_s = DEFAULT_COMMIT_S
@@ -114,9 +113,9 @@ class Source(ABC):
         ask."""
         return False
 
-    def attach(self, runner: Runner, call_back: CallBack) -> None:
+    def attach(self, scheduler: SourceScheduler, call_back: CallBack) -> None:
         """Take the consumer over, until :meth:`close`. Raises WrongContext if it is working."""
-        self.runner = runner
+        self.scheduler = scheduler
         self._call_back = call_back
 
     def count_partitions(self) -> int:

@@ -43,9 +43,9 @@ class PartitionWindow:
 
     Attributes:
         unfinished: the records by offset, in the order in which they were read.
-        spent: those that have to be decoded again, because a call has failed.
-        unconfirmed: those that wait for their outputs while their lanes have gone on. If one is
-            repeated, the later records of its key must be repeated too.
+        dirty: those that have to be decoded again, because a failed call may have changed them.
+        unacknowledged: those that wait for their outputs while their keys have gone on. If one is
+            repeated, the later records of its key must be too, so no range above it is finished.
         finished_end: the offset after the highest finished record.
         record_count: of all chunks. Finished ones count while an earlier one is unfinished, so a
             limit on it also limits what a crash repeats.
@@ -54,8 +54,8 @@ class PartitionWindow:
 
     def __init__(self) -> None:
         self.unfinished: dict[int, Any] = {}
-        self.spent: set[int] = set()
-        self.unconfirmed: set[int] = set()
+        self.dirty: set[int] = set()
+        self.unacknowledged: set[int] = set()
         self.chunks: deque[Chunk] = deque()
         self.finished_end = self.record_count = self.size_bytes = 0
         self._extras: dict[int, Chunk] = {}
@@ -77,7 +77,7 @@ class PartitionWindow:
         return self.chunks[bisect_left(self.chunks, offset, key=lambda each: each.offsets[-1])]
 
     def record(self, offset: int) -> Any:
-        if offset in self.spent:
+        if offset in self.dirty:
             return self.chunk_of(offset).decode(offset)
         return self.unfinished[offset]
 
@@ -89,7 +89,7 @@ class PartitionWindow:
                 break
             if start is not None and start < offset:
                 yield range(start, offset)
-            if offset in self.unconfirmed:
+            if offset in self.unacknowledged:
                 return
             if offset >= 0:
                 start = offset + 1
@@ -99,10 +99,10 @@ class PartitionWindow:
     def remove(self, offsets: Sequence[int]) -> None:
         unfinished, chunks = self.unfinished, self.chunks
         deque(map(unfinished.pop, offsets, repeat(None)), 0)  # a loop would take twice as long
-        if self.spent:
-            self.spent.difference_update(offsets)
-        if self.unconfirmed:
-            self.unconfirmed.difference_update(offsets)
+        if self.dirty:
+            self.dirty.difference_update(offsets)
+        if self.unacknowledged:
+            self.unacknowledged.difference_update(offsets)
         for offset in offsets if self._extras else ():
             self._extras.pop(offset, None)
         while unfinished and chunks and self._last_open not in unfinished:
@@ -146,12 +146,12 @@ class Window:
     changes it.
 
     Attributes:
-        with_spent: the partitions that have ``spent`` records.
+        with_dirty: the partitions that have ``dirty`` records.
     """
 
     def __init__(self) -> None:
         self.partitions: dict[Hashable, PartitionWindow] = {}
-        self.with_spent: set[Hashable] = set()
+        self.with_dirty: set[Hashable] = set()
         self.unfinished_count = self.size_bytes = 0
 
     def add(self, partition: Hashable, chunk: Chunk, records: Sequence[Any]) -> None:
@@ -176,16 +176,16 @@ class Window:
             own.free_memory()
             self.size_bytes += own.size_bytes
 
-    def mark_spent(self, partition: Hashable, offsets: Iterable[int]) -> None:
+    def mark_dirty(self, partition: Hashable, offsets: Iterable[int]) -> None:
         """These unfinished records have to be decoded again for their next call."""
-        spent = self.partitions[partition].spent
-        spent.update(offsets)
-        if spent:
-            self.with_spent.add(partition)
+        dirty = self.partitions[partition].dirty
+        dirty.update(offsets)
+        if dirty:
+            self.with_dirty.add(partition)
 
-    def mark_unconfirmed(self, partition: Hashable, offsets: Iterable[int]) -> None:
+    def mark_unacknowledged(self, partition: Hashable, offsets: Iterable[int]) -> None:
         """The handlers of these records have returned, and their outputs are not acknowledged."""
-        self.partitions[partition].unconfirmed.update(offsets)
+        self.partitions[partition].unacknowledged.update(offsets)
 
     def truncate(self, partition: Hashable, end: int) -> None:
         """Forget the records from offset ``end`` on."""
@@ -198,15 +198,15 @@ class Window:
         if (own := self.partitions.pop(partition, None)) is not None:
             self.unfinished_count -= len(own.unfinished)
             self.size_bytes -= own.size_bytes
-            self.with_spent.discard(partition)
+            self.with_dirty.discard(partition)
 
     def _note_removal(
         self, partition: Hashable, own: PartitionWindow, count_before: int, bytes_before: int
     ) -> None:
         self.unfinished_count -= count_before - len(own.unfinished)
         self.size_bytes -= bytes_before - own.size_bytes
-        if not own.spent:
-            self.with_spent.discard(partition)
+        if not own.dirty:
+            self.with_dirty.discard(partition)
         if not own.unfinished:
             self.forget(partition)
 

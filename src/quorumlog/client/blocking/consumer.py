@@ -20,8 +20,8 @@ from quorumlog._base.runtime.background_loop import BackgroundLoop
 from quorumlog._base.runtime.checks import number_of_seconds
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
+    DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
@@ -259,7 +259,7 @@ class Consumer(Generic[V]):
         max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
         dead_letter_topic: str | None = None,
         stop: threading.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        grace_s: float = DEFAULT_GRACE_S,
         follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
@@ -288,8 +288,9 @@ class Consumer(Generic[V]):
             follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
-        from quorumlog._shared.handlers.drivers import work_in_threads
+        from quorumlog._shared.handlers.drivers import run_in_threads
         from quorumlog._shared.handlers.options import RecordOptions
+        from quorumlog._shared.handlers.records import RecordScheduler
         from quorumlog.client.consuming.work import check_follow
 
         check_follow(follow, is_following=not self._mode.options.is_bounded)
@@ -306,7 +307,7 @@ class Consumer(Generic[V]):
         )
         source = self._mode.work_source(dead_letter_topic, options.grace_s)
         self._calls.begin_work(options.concurrency)
-        work_in_threads(source, handler, options, stop, self._background)
+        run_in_threads(RecordScheduler(source, options), handler, stop, self._background)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.

@@ -1,30 +1,29 @@
 """A queue consumer for programs without asyncio, which ``Client.queue`` returns.
 
 The ``AsyncQueue`` itself runs in the client's background event loop, which also renews its lease.
-These classes pass the calls of threads to it. In ``work``, a ``JobRunner`` runs in that loop too,
+These classes pass the calls of threads to it. In ``work``, the runner runs in that loop too,
 and calls the handlers in threads.
 """
 
-import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing, suppress
-from contextvars import copy_context
-from typing import Any, Final, Generic, Self
+from contextlib import suppress
+from typing import Any, Generic, Self
 
-from quorumlog._base.runtime import callables
 from quorumlog._base.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_GRACE_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RETRY_DELAY_S,
+)
+from quorumlog._shared.handlers.drivers import run_in_threads
 from quorumlog._shared.handlers.options import WorkOptions, check_for_threads
-from quorumlog._shared.handlers.threads import HandlerThreads
-from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
+from quorumlog.client.groups.job_work import JobScheduler
 from quorumlog.client.groups.jobs import Delivery, postponed, rejected, released
 from quorumlog.client.groups.queue import AsyncQueue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import Closed, QuorumlogError
 from quorumlog.types import V
-
-_STOP_CHECK_S: Final = 0.05
 
 
 class Job(Delivery[V]):
@@ -236,86 +235,10 @@ def work_in_threads(
     stop: threading.Event | None,
 ) -> None:
     """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
-    is_set = check_for_threads(handler, stop)
+    check_for_threads(handler, stop)
     queue.open()
     background = queue._background
     # Handlers that compute would delay the renewals, so a second process must be ready for them.
     if (renewer := queue._queue._services.tables.renewer) is not None:
         background.run(renewer.prepare(options.concurrency))
-    work = _ThreadWork(queue, handler, options, stop)
-    try:
-        background.call(work.start)
-        work.wait(is_set)
-        error = background.run(work.finish())
-    except BaseException:
-        # Also after Ctrl-C, the handlers get their time to finish.
-        with suppress(Closed):
-            background.run(work.finish())
-        raise
-    if error is not None:
-        raise error
-
-
-class _ThreadWork(Generic[V]):
-    """One call of ``Queue.work``. A signal handler can raise anywhere in the calling thread, so
-    that thread only waits, and the event loop starts and ends everything."""
-
-    def __init__(
-        self,
-        queue: Queue[V],
-        handler: Callable[[Job[V]], object],
-        options: WorkOptions,
-        stop: threading.Event | None,
-    ) -> None:
-        self._queue = queue
-        self._handler = handler
-        self._concurrency = options.concurrency
-        self._stop = stop
-        inner = queue._queue
-        self._runner = JobRunner(
-            self._take,
-            inner._in_order(self._handle),
-            callables.ran,
-            inner._policy(options),
-            inner._job_durations,
-            inner._shutdown,
-        )
-        self._task: asyncio.Task[BaseException | None] | None = None
-        self._running = threading.Lock()
-        """Held until the task has ended."""
-        self._running.acquire()
-
-    def start(self) -> None:
-        self._task = self._queue._queue._port.start(self._run())
-        self._task.add_done_callback(lambda _: self._running.release())
-
-    def wait(self, is_set: Callable[[], bool]) -> None:
-        """In the calling thread: return when the work has ended, or its event is set."""
-        while not is_set() and not self._running.acquire(timeout=_STOP_CHECK_S):
-            pass
-
-    async def finish(self) -> BaseException | None:
-        """Stop, and return the error that has ended the work. A cancellation cuts handlers off."""
-        self._runner.stop()
-        return None if self._task is None else await self._task
-
-    async def _run(self) -> BaseException | None:
-        with closing(HandlerThreads(self._concurrency)) as self._threads:
-            error = await self._runner.run(self._queue._queue._stopped)
-            if error is not None:
-                self._threads.abandon()
-            return error
-
-    async def _take(self) -> Job[V]:
-        job = await self._queue._queue._take_for_work(self._queue._job)
-        # `wait` sees the event only later. Other kinds of events could block the event loop.
-        if type(self._stop) is threading.Event and self._stop.is_set():
-            job._settle_soon(GIVEN_BACK)
-            raise StopAsyncIteration
-        return job
-
-    def _handle(self, job: Job[V]) -> Awaitable[object]:
-        return self._threads.call(copy_context(), self._call, job)
-
-    def _call(self, job: Job[V]) -> object:
-        return callables.joined(self._handler(job))
+    run_in_threads(JobScheduler(queue._queue, queue._job, options), handler, stop, background)

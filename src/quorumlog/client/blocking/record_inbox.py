@@ -104,7 +104,7 @@ class RecordInbox(Generic[V]):
         has_room = waiting_bytes < MAX_WAITING_BYTES and len(self._records) < MAX_WAITING_RECORDS
         if record is not None and has_room:
             receiver: Receiver = on_delivery
-            if (outputs := current_outputs.get()) is not None or not engine.has_strays:
+            if (outputs := current_outputs.get()) is not None or not engine.has_shared:
                 receiver = engine.attribute(on_delivery, outputs)
             entry = [record, key, partition, receiver]
             self._waiting_bytes += len(record)

@@ -16,8 +16,8 @@ from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.scalars import argument
 from quorumlog._shared.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
+    DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
 from quorumlog.client.arguments import checks_arguments, start_message
@@ -148,7 +148,7 @@ class AsyncConsumer(Generic[V]):
         dead_letter_topic: str | None = None,
         timeout_s: float | None = None,
         stop: asyncio.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        grace_s: float = DEFAULT_GRACE_S,
         follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
@@ -178,8 +178,9 @@ class AsyncConsumer(Generic[V]):
             follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
-        from quorumlog._shared.handlers.drivers import work_in_tasks
+        from quorumlog._shared.handlers.drivers import run_in_tasks
         from quorumlog._shared.handlers.options import RecordOptions
+        from quorumlog._shared.handlers.records import RecordScheduler
         from quorumlog.client.consuming.work import check_follow
 
         check_follow(follow, is_following=not self._mode.options.is_bounded)
@@ -195,7 +196,7 @@ class AsyncConsumer(Generic[V]):
             max_attempts=max_attempts,
         )
         source = self._mode.work_source(dead_letter_topic, options.grace_s)
-        await work_in_tasks(source, handler, options, stop)
+        await run_in_tasks(RecordScheduler(source, options), handler, stop)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.

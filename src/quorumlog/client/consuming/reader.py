@@ -106,7 +106,7 @@ class ReaderServices:
     def for_handlers(self) -> "ClientState":
         from quorumlog._shared.handlers.source import ClientState
 
-        return ClientState(self.outputs.strays, self.nodes.outages.any_within, self.nodes.metrics)
+        return ClientState(self.outputs.shared, self.nodes.outages.any_within, self.nodes.metrics)
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,7 +74,9 @@ class ReaderSet(Generic[K, V]):
         work, reader = self._wakeup.work, self._readers[key]
         if work is None:
             return offset
-        return work.runner.limit_seek((reader.topic, reader.partition), offset, reader.next_offset)
+        return work.scheduler.limit_seek(
+            (reader.topic, reader.partition), offset, reader.next_offset
+        )
 
     def seek(self, key: K, offset: int) -> None:
         """As :meth:`move`, at the program's request."""
@@ -82,7 +84,7 @@ class ReaderSet(Generic[K, V]):
         reader = self._readers[key]
         place = reader.topic, reader.partition
         if self._wakeup.work is not None:
-            self._wakeup.work.runner.note_seek(place, offset)
+            self._wakeup.work.scheduler.note_seek(place, offset)
         self._wakeup.streams.note_seek(place)
 
     def _stop(self, key: K) -> None:
@@ -106,7 +108,7 @@ class ReaderSet(Generic[K, V]):
             reader.account.set_paused(is_paused)
         if self._wakeup.work is not None:
             places = [(each.topic, each.partition) for each in readers]
-            self._wakeup.work.runner.set_paused(places, is_paused)
+            self._wakeup.work.scheduler.set_paused(places, is_paused)
         if is_paused:
             self._wakeup.head_start.end()
         self._wakeup.notify()

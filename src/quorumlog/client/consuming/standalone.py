@@ -245,8 +245,8 @@ class StandaloneMode(ConsumerMode[V]):
         if (work := self.wakeup.work) is not None:  # it may have records of a deleted namesake
             places = topic.places()
             for place in work.window.partitions.keys() & places:
-                work.runner.note_seek(place, 0)
-            work.runner.set_paused(places, False)
+                work.scheduler.note_seek(place, 0)
+            work.scheduler.set_paused(places, False)
         self.wakeup.notify()
 
     def _drop_or_raise(self, topic: StandaloneTopic[V], error: QuorumlogError) -> None:

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from quorumlog._base.runtime import checks
 from quorumlog._shared.handlers.failures import postponement, reason_of, span_of
-from quorumlog._shared.handlers.source import CallBack, Read, ReadSize, Runner, Source
+from quorumlog._shared.handlers.runner import CallBack
+from quorumlog._shared.handlers.source import Read, ReadSize, Source, SourceScheduler
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.mode import ConsumerOptions
 from quorumlog.client.consuming.reader import ReaderServices
@@ -105,7 +106,7 @@ class TopicSource(Source):
             part = PagePart(page.page, offsets[0], offsets[-1] + 1, *place)
             yield place, RecordChunk(offsets, size_bytes, page.codec, part), records
             if postponed:  # the codec may work again when it is their turn
-                self.window.mark_spent(place, postponed.intersection(offsets))
+                self.window.mark_dirty(place, postponed.intersection(offsets))
 
     def _unfinished_among(self, place: Any, records: list[Any]) -> list[Any]:
         return records
@@ -137,32 +138,31 @@ class TopicSource(Source):
 
     def _appender(
         self, partition: Any, offset: int, error: BaseException, attempts: int
-    ) -> Callable[[Mapping[str, object]], Awaitable[RecordMetadata]]:
+    ) -> Callable[[Mapping[str, bytes]], Awaitable[RecordMetadata]]:
         """Return a function that appends the dead letter of a record, with further headers."""
         chunk = cast(RecordChunk, self.window.partitions[partition].chunk_of(offset))
         stored = chunk.stored(offset)
-        added = {
-            headers.ORIGIN_TOPIC: stored.topic,
-            headers.ORIGIN_PARTITION: stored.partition,
-            headers.ORIGIN_OFFSET: stored.offset,
-            headers.ORIGIN_TIMESTAMP_MS: stored.timestamp_ms,
-            headers.ATTEMPTS: attempts,
-            headers.REASON: reason_of(error, stored.headers)[:MAX_REASON_BYTES],
-            headers.GROUP: self.group or "",
-        }
-        if (version := chunk.version(offset)) >= 0:
-            added[headers.ORIGIN_VERSION] = version
+        version = chunk.version(offset)
+        origin = headers.Origin(
+            stored.topic,
+            stored.partition,
+            stored.offset,
+            stored.timestamp_ms,
+            version if version >= 0 else None,
+        )
+        encoded = reason_of(error, stored.headers).encode(errors="replace")
+        reason = encoded[:MAX_REASON_BYTES].decode(errors="ignore")
+        added = headers.dead_letter_headers(origin, self.group or "", attempts, reason)
         return lambda more: self._append_letter(stored, {**added, **more})
 
     async def _append_letter(
-        self, stored: ConsumedRecord, added: Mapping[str, object]
+        self, stored: ConsumedRecord, added: Mapping[str, bytes]
     ) -> RecordMetadata:
-        encoded = {name: str(value).encode(errors="replace") for name, value in added.items()}
         send = methodcaller(
             "send",
             stored.value,
             key=stored.key,
-            headers={**stored.headers, **encoded},
+            headers={**stored.headers, **added},
             timestamp=given_time_ms(stored),
         )
         try:
@@ -208,9 +208,9 @@ class CheckpointSource(TopicSource):
         self.commit_interval_s = consumer.auto_commit_s or self.commit_interval_s
         self._consumer = consumer
 
-    def attach(self, runner: Runner, call_back: CallBack) -> None:
+    def attach(self, scheduler: SourceScheduler, call_back: CallBack) -> None:
         self._consumer.wakeup.begin_work(self)
-        super().attach(runner, call_back)
+        super().attach(scheduler, call_back)
 
     def _reads(self, topic: str) -> bool:
         return self._consumer.reads(topic)

@@ -187,18 +187,17 @@ class Delivery(Generic[V]):
 
     @contextmanager
     def _collecting_outputs(self) -> Iterator[None]:
-        """Surrounds the handler. Only what it may have produced then decides about this job."""
-        outputs = self._outputs = HandlerOutputs()
-        if isinstance(self, AsyncJob):
-            outputs.task_id = id(asyncio.current_task())
-        strays = self._session.outputs.strays
-        watch = outputs.watch = strays.begin()
+        """Surrounds a handler that ``work`` does not call, as in FastStream. Only what it may have
+        produced then decides about this job."""
+        outputs = self._outputs = HandlerOutputs(self._session.outputs.shared)
+        outputs.task_id = id(asyncio.current_task())
+        outputs.begin_sharing()
         token = current_outputs.set(outputs)
         try:
             yield
         finally:
             outputs.is_open = False
-            strays.end(watch)
+            outputs.end_sharing()
             if current_outputs.get() is outputs:  # not if the garbage collector closes the handler
                 current_outputs.reset(token)
 
@@ -226,7 +225,7 @@ class Delivery(Generic[V]):
         if self._call.error is not None:
             raise self._call.error
         if self._outcome is ACCEPTED and self._outputs in self._call.losses:
-            raise AssignmentLost(self.group) from self._call.losses[self._outputs].error
+            raise AssignmentLost(self.group) from self._call.losses[self._outputs]
 
 
 J = TypeVar("J", bound=Delivery[Any])

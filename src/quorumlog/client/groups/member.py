@@ -869,7 +869,7 @@ class Member(Generic[V]):
             self.wakeup.streams.note_dropped(owned.place, owned.reader.next_offset)
             self._recalled.pop(owned.place, None)
         if self.work is not None:
-            self.work.runner.set_paused([each.place for each in dropped], False)
+            self.work.scheduler.set_paused([each.place for each in dropped], False)
         # The next owner reads the uncommitted records again, so their outputs must not be committed
         # here.
         self.generation += any(each.is_uncommitted for each in dropped)

@@ -16,7 +16,7 @@ from quorumlog.errors import AssignmentLost, InvalidArgument
 from quorumlog.tracing import hooks
 
 if TYPE_CHECKING:
-    from quorumlog._shared.handlers.source import Runner
+    from quorumlog._shared.handlers.source import SourceScheduler
 
 _RecordId = tuple[str, int, int]
 
@@ -41,7 +41,7 @@ class Outputs:
         self._is_done = False
         self.is_committed = False
         if member.work is not None:
-            self._in_work = _InWork(member, member.work.runner, self._inputs)
+            self._in_work = _InWork(member, member.work.scheduler, self._inputs)
 
     def append(
         self,
@@ -114,10 +114,12 @@ class _InWork:
     """A transaction of a handler. From its beginning until its records are committed, the call of
     the handler fails even if that returns."""
 
-    def __init__(self, member: Member[Any], runner: "Runner", inputs: Inputs | None) -> None:
+    def __init__(
+        self, member: Member[Any], scheduler: "SourceScheduler", inputs: Inputs | None
+    ) -> None:
         """Call this in the context of the handler."""
         self._member = member
-        self._runner = runner
+        self._scheduler = scheduler
         self._ids: frozenset[_RecordId] | None = None
         if inputs is not None:
             self._ids = frozenset(
@@ -138,7 +140,7 @@ class _InWork:
                 "not committed: pass those that need no outputs to `transaction` too"
             )
         try:
-            await self._runner.finish_current(count)
+            await self._scheduler.finish_current(count)
             positions = await self._member.commit(transaction)
         except AssignmentLost:
             self._uncommitted.clear()  # the records come again, and use no attempt
@@ -161,7 +163,7 @@ class _InWork:
     def _rest(self) -> list[ConsumedRecord[Any]]:
         """The records of the handler's call that no transaction has committed. Raises
         InvalidArgument if this one is for any of the others."""
-        records, committed_count = self._runner.current_input()
+        records, committed_count = self._scheduler.current_input()
         done, rest = records[:committed_count], records[committed_count:]
         repeated = [it for it in done if self._ids is None or _id_of(it) in self._ids]
         if not repeated:
@@ -179,7 +181,7 @@ class _InWork:
 
     def _refuse(self, message: str) -> NoReturn:
         error = InvalidArgument(message)
-        self._runner.refuse_transaction(error)
+        self._scheduler.refuse_transaction(error)
         raise error
 
 

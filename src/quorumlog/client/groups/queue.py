@@ -3,32 +3,31 @@
 The members of a queue share the records of a topic one by one, and not by partitions. Each record
 is delivered as a *job* until a consumer accepts it. This class joins the group, hands the received
 records to the tasks that wait, and joins again after a lost lease. A ``Session`` talks to the
-cluster, and a ``JobRunner`` calls the handlers of ``work``.
+cluster, and a ``JobScheduler`` passes the jobs to the handlers of ``work``.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Generic, Self
 
-from quorumlog._base.runtime import callables, checks
+from quorumlog._base.runtime import checks
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.pacer import Pacer
 from quorumlog._base.runtime.tasks import Tasks, after_failure
-from quorumlog._shared.handlers.activity import WatchedExecutors
-from quorumlog._shared.handlers.coroutines import awaiting
-from quorumlog._shared.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog._shared.handlers.defaults import (
+    DEFAULT_GRACE_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RETRY_DELAY_S,
+)
+from quorumlog._shared.handlers.drivers import run_in_tasks
 from quorumlog._shared.handlers.options import WorkOptions, check_for_tasks
-from quorumlog._shared.handlers.policy import FailurePolicy
-from quorumlog._shared.handlers.timeouts import Handler, limited
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.defaults import DEFAULT_RETRY_TIMEOUT_S
 from quorumlog.client.groups import joining
-from quorumlog.client.groups.job_order import JobOrder
-from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
+from quorumlog.client.groups.job_work import JobScheduler, KeyOrder
 from quorumlog.client.groups.jobs import AsyncJob, J
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.letters.keeping import take_over_queue_progress
@@ -90,7 +89,6 @@ class AsyncQueue(Generic[V]):
         """Use ``client.queue``."""
         self.topic = topic
         self.group = group
-        self._rng = services.tables.rng
         self._job_durations = services.metrics.job_durations(group) if services.metrics else None
         self._services = services
         self._shutdown = services.readers.outputs.shutdown
@@ -102,7 +100,9 @@ class AsyncQueue(Generic[V]):
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._waiting = 0
         self._pacer = Pacer()
-        self._order = JobOrder()
+        self._schedulers: dict[JobScheduler, None] = {}
+        """One for each ``work`` that runs."""
+        self._key_order = KeyOrder() if options.settings.ordered else None
         self._error: QuorumlogError | None = None
         self._outage: Unavailable | None = None
         """It is raised once, and the queue continues to try to join."""
@@ -110,8 +110,6 @@ class AsyncQueue(Generic[V]):
         self._opening = asyncio.Lock()
         self._is_open = self._is_closed = self._is_stopped = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._stopped = asyncio.Event()
-        """Set when the event loop has learned of ``stop``."""
         self._open_timeout: asyncio.Timeout | None = None
 
     async def __aenter__(self) -> Self:
@@ -207,7 +205,7 @@ class AsyncQueue(Generic[V]):
             lease,
             # A crash would use up the only attempt of the records that no handler has begun.
             self._options.settings.max_attempts > 1,
-            lambda: self._waiting,
+            self._wanted_count,
             self._wake,
             self._ended,
             self._services,
@@ -261,7 +259,6 @@ class AsyncQueue(Generic[V]):
         return self._is_stopped
 
     def _on_stop(self) -> None:
-        self._stopped.set()
         self._tasks.cancel()
         if self._open_timeout is not None and not self._open_timeout.expired():
             self._open_timeout.reschedule(0)
@@ -319,25 +316,10 @@ class AsyncQueue(Generic[V]):
             await self.open()
         await self._pacer.pace()
         while not self._is_stopped:
-            session = self._session
-            if session is not None and session.received and session.lease.is_valid:
-                message, sequence = session.received.popleft()
-                session.want()
-                return kind(message, sequence, session, self.topic, self._options.codec)
-            if self._error is not None:
-                raise self._error
-            if self._outage is not None:
-                outage, self._outage = self._outage, None
-                raise outage
-            await self._wait(session)
+            if (job := self._take_received(kind)) is not None:
+                return job
+            await self._wait(self._session)
         raise StopAsyncIteration
-
-    def _policy(self, options: WorkOptions) -> FailurePolicy:
-        has_outage = self._services.tables.nodes.outages.any_within
-        return FailurePolicy(options, self._rng, has_outage, has_other_takers=True)
-
-    def _in_order(self, handler: Handler) -> Handler:
-        return self._order.kept_by(handler) if self._options.settings.ordered else handler
 
     async def _take_for_work(self, kind: Callable[..., J]) -> J:
         """As :meth:`take` for an open queue, but only log an outage."""
@@ -345,9 +327,39 @@ class AsyncQueue(Generic[V]):
             try:
                 return await self.take(kind)
             except Unavailable as error:
-                if error is self._error:
-                    raise
-                _log.warning("group_left", group=self.group, reason=str(error))
+                self._outlast(error)
+
+    def _poll(self, kind: Callable[..., J]) -> J | None:
+        """As :meth:`_take_for_work`, without waiting. After None, the schedulers get woken."""
+        try:
+            if (job := self._take_received(kind)) is not None:
+                return job
+        except Unavailable as error:
+            self._outlast(error)
+        if self._session is not None:
+            self._session.want()
+        return None
+
+    def _take_received(self, kind: Callable[..., J]) -> J | None:
+        session = self._session
+        if session is not None and session.received and session.lease.is_valid:
+            message, sequence = session.received.popleft()
+            session.want()
+            return kind(message, sequence, session, self.topic, self._options.codec)
+        if self._error is not None:
+            raise self._error
+        if self._outage is not None:
+            outage, self._outage = self._outage, None
+            raise outage
+        return None
+
+    def _outlast(self, error: Unavailable) -> None:
+        if error is self._error:
+            raise error
+        _log.warning("group_left", group=self.group, reason=str(error))
+
+    def _wanted_count(self) -> int:
+        return self._waiting + sum(each.wanted_count for each in self._schedulers)
 
     async def _wait(self, session: Session | None) -> None:
         waiter = asyncio.get_running_loop().create_future()
@@ -366,7 +378,8 @@ class AsyncQueue(Generic[V]):
             self._waiting -= 1
 
     def _wake(self) -> None:
-        """Wake one waiting task for each received record, or all after an error or a stop."""
+        """Wake one waiting task for each received record, or all after an error or a stop. Then
+        each ``work`` takes what is left."""
         count = 0 if self._session is None else len(self._session.received)
         wakes_all = self._error is not None or self._outage is not None or self._is_stopped
         while self._waiters and (count or wakes_all):
@@ -374,6 +387,8 @@ class AsyncQueue(Generic[V]):
             if not waiter.done():
                 waiter.set_result(None)
                 count = max(count - 1, 0)
+        for scheduler in self._schedulers:
+            scheduler.wake()
 
     async def work(
         self,
@@ -422,23 +437,7 @@ async def work_in_tasks(
     """As ``AsyncQueue.work``, with the options that only ``quorumlog work`` has."""
     check_for_tasks(handler, stop)
     await queue.open()
-    is_ordered = queue._options.settings.ordered
-    with (
-        awaiting(handler) as awaited,
-        WatchedExecutors.of_running_loop() if is_ordered else nullcontext(),
-    ):
-        check = callables.refuse_generator
-        runner = JobRunner(
-            partial(queue._take_for_work, AsyncJob),
-            queue._in_order(limited(awaited, options.timeout_s)),
-            check,
-            queue._policy(options),
-            queue._job_durations,
-            queue._shutdown,
-        )
-        error = await runner.run(queue._stopped, stop or asyncio.Event())
-    if error is not None:
-        raise error
+    await run_in_tasks(JobScheduler(queue, AsyncJob, options), handler, stop)
 
 
 async def _works_on(services: GroupServices, topic: str, group: str) -> bool:

@@ -14,7 +14,7 @@ receiving, sends the remaining outcomes, and revokes its lease.
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -22,7 +22,6 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import after_failure, gather
 from quorumlog._shared.handlers.outputs import HandlerOutputs
 from quorumlog._shared.handlers.policy import is_unserved
-from quorumlog._shared.handlers.strays import Verdict
 from quorumlog.client.groups.joining import RETRY_S, GroupServices
 from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.client.routing.retry import can_retry
@@ -71,7 +70,7 @@ class Settlements:
         self.offsets: dict[tuple[int, bool, int, Outcome, JobOutputs | None], list[int]] = {}
         """The offsets by partition, ``is_redriven``, sequence of their request, outcome, and the
         outputs to wait for."""
-        self.losses: dict[JobOutputs | None, Verdict] = {}
+        self.losses: dict[JobOutputs | None, BaseException] = {}
         self.count = 0
         self.doubt = Doubt()
         self.error: QuorumlogError | None = None
@@ -247,8 +246,8 @@ class Session:
                 return call
             self._unsent.append(call)
             self._has_unsent.set()
-        if isinstance(outputs, HandlerOutputs) and outputs.watch is not None:
-            self.outputs.strays.end(outputs.watch)  # the handler may wait for this call
+        if isinstance(outputs, HandlerOutputs):
+            outputs.end_sharing()  # the handler may wait for this call
         if outcome is not ACCEPTED or (isinstance(outputs, HandlerOutputs) and outputs.is_empty):
             outputs = None
         key = job.partition, job.is_redriven, sequence, outcome, outputs
@@ -281,20 +280,15 @@ class Session:
             self._sending = None
 
     async def _wait_for_outputs(self, call: Settlements) -> None:
-        for outputs in dict.fromkeys(outputs for *_, outputs in call.offsets):
-            if outputs is not None and (loss := await outputs.first_loss()) is not None:
-                call.losses[outputs] = Verdict(loss, is_own=True)
-        # Concurrently, so that the jobs share a pause.
-        judging: dict[JobOutputs, Awaitable[Verdict | None]] = {}
-        for (partition, is_redriven, _, _, outputs), offsets in call.offsets.items():
-            if not isinstance(outputs, HandlerOutputs) or outputs in call.losses:
-                continue
-            if outputs.watch is not None and outputs.watch.failures:
-                job_id = self.group, self._topic, partition, is_redriven, offsets[0]
-                judging[outputs] = self.outputs.strays.judge(outputs.watch, job_id)
-        for outputs, verdict in zip(judging, await gather(*judging.values()), strict=True):
-            if verdict is not None:
-                call.losses[outputs] = verdict
+        waiting = dict.fromkeys(outputs for *_, outputs in call.offsets if outputs is not None)
+        # Concurrently, or each would wait for the newest records of a busy producer.
+        sharing = [each for each in waiting if isinstance(each, HandlerOutputs) and each.shared]
+        losses: dict[JobOutputs, BaseException | None] = {}
+        losses.update(zip(sharing, await gather(*(it.first_loss() for it in sharing)), strict=True))
+        for outputs in waiting:
+            loss = losses[outputs] if outputs in losses else await outputs.first_loss()
+            if loss is not None:
+                call.losses[outputs] = loss
 
     async def _send(self, call: Settlements) -> None:
         await self._wait_for_outputs(call)
@@ -324,10 +318,10 @@ class Session:
                 name = pb.Settlement.Outcome.Name(each.outcome).lower()
                 self._metrics.settled(self.group, name, len(each.offsets))
 
-    def _after_lost_output(self, partition: int, offset: int, loss: Verdict) -> Outcome:
-        reason = f"a produced record was not stored: {loss.error}"
+    def _after_lost_output(self, partition: int, offset: int, loss: BaseException) -> Outcome:
+        reason = f"a produced record was not stored: {loss}"
         _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
-        if not loss.is_own or is_unserved(loss.error):
+        if is_unserved(loss):
             return GIVEN_BACK
         delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
         return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])

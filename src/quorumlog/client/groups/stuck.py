@@ -86,7 +86,7 @@ class StuckRecords:
             if partition in windows
         }
         found = {partition: dict(failures) for partition, failures in self._failures.items()}
-        for partition, offset, running_s in self._source.runner.slow_calls(_SLOW_S):
+        for partition, offset, running_s in self._source.scheduler.slow_calls(_SLOW_S):
             failures = found.setdefault(partition, {})
             since_ms = now_ms - round(running_s * 1000)
             first = failures.get(offset, _Failure(0, since_ms - since_ms % 1000, ""))

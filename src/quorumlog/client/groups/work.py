@@ -9,7 +9,8 @@ from typing import Any, Final, cast
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog._shared.handlers.failures import Skipped
 from quorumlog._shared.handlers.read_ahead import READ_RECORDS
-from quorumlog._shared.handlers.source import CallBack, Runner
+from quorumlog._shared.handlers.runner import CallBack
+from quorumlog._shared.handlers.source import SourceScheduler
 from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
 from quorumlog.client.groups.joining import can_join_again
@@ -68,9 +69,9 @@ class GroupSource(TopicSource):
     def is_lost(self) -> bool:
         return self._member.is_lost
 
-    def attach(self, runner: Runner, call_back: CallBack) -> None:
+    def attach(self, scheduler: SourceScheduler, call_back: CallBack) -> None:
         self._member.begin_work(self, self._requested.set)
-        super().attach(runner, call_back)
+        super().attach(scheduler, call_back)
 
     def _reads(self, topic: str) -> bool:
         return self._member.reads(topic)
@@ -79,18 +80,18 @@ class GroupSource(TopicSource):
         member = self._member
         await super().open()
         await member.open()
-        self.runner.set_paused(member.paused, True)  # for redriven records
+        self.scheduler.set_paused(member.paused, True)  # for redriven records
         if (topic := self._dead_letter_topic) is not None:
             counter = LetterCounter(member, topic)
             self._letters = LetterWriter(member, counter)
-            self._counting = self.runner.beside_reading(counter.count_earlier(member.reads))
+            self._counting = self.scheduler.start_reader(counter.count_earlier(member.reads))
             await counter.wait_for_registration(_REGISTRATION_S)
         if member.assignment:
             await self._skips.read()
-        self.runner.beside_reading(self._redeliveries.run(self.runner))
-        self.runner.beside_reading(self._follow_requests())
-        self.runner.beside_reading(self._commit_repetitions())
-        self.runner.beside_reading(self._report_at_intervals())
+        self.scheduler.start_reader(self._redeliveries.run(self.scheduler))
+        self.scheduler.start_reader(self._follow_requests())
+        self.scheduler.start_reader(self._commit_repetitions())
+        self.scheduler.start_reader(self._report_at_intervals())
 
     async def _follow_requests(self) -> None:
         while await self._requested.wait():
@@ -110,7 +111,7 @@ class GroupSource(TopicSource):
         window = self.window.partitions.get(place)
         for at, record in list(window.unfinished.items()) if window else ():
             if record.offset == offset:
-                self.runner.hurry(place, at)
+                self.scheduler.retry_now(place, at)
 
     def decoding_error(self, record: Any) -> BaseException | None:
         if not self._skips.has(record):
@@ -123,8 +124,8 @@ class GroupSource(TopicSource):
     ) -> None:
         self._stuck.note_failure(partition, offset, error, attempts, batch_size)
         if self._skips.has(self.window.partitions[partition].unfinished[offset]):
-            # The request came during the call. Its lot is not in the backlog yet.
-            asyncio.get_running_loop().call_soon(self.runner.hurry, partition, offset)
+            # The request came during the call. Its batch is not in the backlog yet.
+            asyncio.get_running_loop().call_soon(self.scheduler.retry_now, partition, offset)
 
     async def wait(self) -> bool:
         while not await self._wait_for_records():
@@ -139,10 +140,10 @@ class GroupSource(TopicSource):
         member = self._member
         while isinstance(ready := await member.step(None, READ_RECORDS), Rebalance):
             if ready.kind == "lost":
-                await self.runner.release(ready.partitions, min(self._grace_s, _LOST_GRACE_S))
+                await self.scheduler.release(ready.partitions, min(self._grace_s, _LOST_GRACE_S))
             if self._rebalancing is None or self._rebalancing.done():
                 member.read_during(ready)
-                self._rebalancing = self.runner.beside_reading(self._rebalance(ready))
+                self._rebalancing = self.scheduler.start_reader(self._rebalance(ready))
             else:
                 await asyncio.wait([self._rebalancing])
         return bool(ready)
@@ -150,7 +151,7 @@ class GroupSource(TopicSource):
     async def _rebalance(self, rebalance: Rebalance) -> None:
         is_revoked = rebalance.kind == "revoked"
         if is_revoked:
-            await self.runner.release(rebalance.partitions, self._grace_s)
+            await self.scheduler.release(rebalance.partitions, self._grace_s)
             if self.is_lost:
                 return self._member.read_during(None)
         if getattr(self._callbacks, rebalance.kind) is not None:
@@ -176,7 +177,7 @@ class GroupSource(TopicSource):
         return self._member.unfinished_among(place, records)
 
     def deliver(self, stored: ConsumedRecord, version: int) -> "asyncio.Future[bool]":
-        """Handle a redriven record in the lane of its key. The result is True as soon as it is
+        """Handle a redriven record in the order of its key. The result is True as soon as it is
         finished, and False if its partition is given up first."""
         place = stored.topic, stored.partition
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -188,7 +189,7 @@ class GroupSource(TopicSource):
         record = chunk.decode(number)
         self.has_undecodable |= self.decoding_error(record) is not None
         self._delivered.setdefault(place, {})[number] = result
-        self.runner.add(iter([(place, chunk, [record])]))
+        self.scheduler.add(iter([(place, chunk, [record])]))
         return result
 
     def describe(self, records: Sequence[Any]) -> str:

@@ -67,7 +67,7 @@ class ProducerEngine:
     Attributes:
         loop: set with the first record.
         tracer: None without tracing, which spares each record the calls of an empty span.
-        has_strays: a record from outside a handler was accepted since :meth:`clear_strays`.
+        has_shared: a record from outside a handler was accepted since :meth:`clear_shared`.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -83,7 +83,7 @@ class ProducerEngine:
         self.services = services
         self.options = options
         self.tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
-        self.is_closed = self.has_strays = False
+        self.is_closed = self.has_shared = False
         self.buffer = Buffer(options.buffer_bytes)
         self.placement = Placement(
             topic, options, services.routes, services.leader_calls, services.tasks, services.rng
@@ -147,7 +147,7 @@ class ProducerEngine:
             return False
         # Counted first: if a signal handler raises, `flush` must not take the buffer for empty.
         buffer.size_bytes += size_bytes
-        self.has_strays = True
+        self.has_shared = True
         if batch.add_record(record, on_delivery):
             return True
         buffer.size_bytes -= size_bytes
@@ -190,14 +190,14 @@ class ProducerEngine:
         outputs: HandlerOutputs | None,
         task: object = None,
     ) -> Receiver:
-        """Make accepted records outputs of their handler, or else strays. Returns the receiver to
-        use. Any thread may call this with a callback. ``task`` has produced the records, if that
-        is not the current one.
+        """Make accepted records outputs of their handler, or else shared ones. Returns the
+        receiver to use. Any thread may call this with a callback. ``task`` has produced the
+        records, if that is not the current one.
 
-        If ``outputs`` is None and ``has_strays`` is set, this does nothing, and can be skipped.
+        If ``outputs`` is None and ``has_shared`` is set, this does nothing, and can be skipped.
         """
         if outputs is None or not outputs.is_open:
-            self.has_strays = True
+            self.has_shared = True
             return receiver
         output: Output
         if callable(receiver):
@@ -205,14 +205,14 @@ class ProducerEngine:
         else:
             output = self.outcomes.output_for(receiver)
         outputs.add(output)
-        may_be_shared = outputs.task_id and self.services.outputs.strays.has_concurrent_handlers
+        may_be_shared = outputs.task_id and self.services.outputs.shared.has_concurrent_calls
         if may_be_shared and outputs.task_id != id(task or asyncio.current_task(self.loop)):
-            output.is_stray = self.has_strays = True
+            output.is_shared = self.has_shared = True
         return receiver
 
-    def clear_strays(self) -> None:
+    def clear_shared(self) -> None:
         """Any thread may call this."""
-        self.has_strays = False
+        self.has_shared = False
 
     def add(
         self, record: bytes, key: bytes | str | None, partition: int | None, receiver: Receiver

@@ -10,8 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol, cast
 
-from quorumlog._shared.handlers.outputs import Output, current_outputs
-from quorumlog._shared.handlers.strays import StrayProducer
+from quorumlog._shared.handlers.outputs import Output, SharingProducer, current_outputs
 from quorumlog.client.output_barrier import Failure, Losses, OpenProducer, OutputBarrier
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.producing.buffer import Buffer
@@ -19,7 +18,7 @@ from quorumlog.client.producing.callbacks import DueCallbacks, is_unwatched
 from quorumlog.errors import QuorumlogError
 
 
-class KnownProducer(OpenProducer, StrayProducer, Protocol):
+class KnownProducer(OpenProducer, SharingProducer, Protocol):
     """The object by which the client and its handlers know a producer."""
 
     topic: str
@@ -114,8 +113,6 @@ class Outcomes:
         self._barrier.note_flushed(producer)
         if (outputs := current_outputs.get()) is not None:
             outputs.note_raised(producer)
-            if outputs.watch is not None:
-                self._barrier.strays.note_raised(producer, outputs.watch)
 
     def take_loss_report(self, unacknowledged: int, moment: str) -> str | None:
         """Describe the losses, and the records that are still unacknowledged at ``moment``."""
@@ -144,10 +141,10 @@ class Outcomes:
         if batch.callbacks:
             # A callback cannot keep a commit from passing the input of its record.
             barrier.note_lost(len(batch.callbacks), error, producer)
-        strays: list[Output] = []
-        if any(not isinstance(it, Output) or it.is_stray for it in batch.callbacks.values()):
-            strays.append(Output(producer))
-            strays[0].end(error)
+        shared: list[Output] = []
+        if any(not isinstance(it, Output) or it.is_shared for it in batch.callbacks.values()):
+            shared.append(Output(producer))
+            shared[0].end(error)
         for future, record_count in batch.futures().items():
             failure = None
             if not future.is_watched:
@@ -158,12 +155,12 @@ class Outcomes:
                 future.peek_error()  # asyncio would log it after an interrupted `send_many`
             if (output := self._handler_outputs.pop(future, None)) is None:
                 output = _FutureOutput(producer)
-                output.is_stray = True
-            if output.is_stray:
-                strays.append(output)
+                output.is_shared = True
+            if output.is_shared:
+                shared.append(output)
             output.failure = failure
             output.end(error)
-        barrier.strays.note_failed(producer, strays)
+        barrier.shared.note_failed(producer, shared)
 
 
 class _FutureOutput(Output):

@@ -217,7 +217,7 @@ class AsyncProducer(Generic[V]):
             if record is None:
                 await engine.add_waiting(content, key, headers, partition, timestamp, future)
             else:
-                if (outputs := current_outputs.get()) is not None or not engine.has_strays:
+                if (outputs := current_outputs.get()) is not None or not engine.has_shared:
                     engine.attribute(future, outputs)
                 engine.add(record, key, partition, future)
         except BaseException as error:
@@ -289,7 +289,7 @@ class AsyncProducer(Generic[V]):
             if not is_checked:
                 self._begin_turn()
             receiver: Receiver = on_delivery
-            if (outputs := current_outputs.get()) is not None or not engine.has_strays:
+            if (outputs := current_outputs.get()) is not None or not engine.has_shared:
                 receiver = engine.attribute(on_delivery, outputs)
             engine.add(record, key, partition, receiver)
         if engine.buffer.size_bytes >= self._turn_end_bytes:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from quorumlog._shared.handlers.defaults import DEFAULT_RECORD_GRACE_S
+from quorumlog._shared.handlers.defaults import DEFAULT_GRACE_S
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.relayed import RelayedMember
@@ -109,9 +109,7 @@ class GroupMember:
         for partition in revoked:
             self._feed.revoke(partition)
         self._stream.send(assignment={"partitions": sorted(partitions.keys() - numbers)})
-        await self._stream.until(
-            lambda: not any(each.pending for each in revoked), DEFAULT_RECORD_GRACE_S
-        )
+        await self._stream.until(lambda: not any(each.pending for each in revoked), DEFAULT_GRACE_S)
         async with self._committing:
             await self._commit()
             for number in numbers:

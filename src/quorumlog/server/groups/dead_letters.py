@@ -138,7 +138,7 @@ class _Letters:
                 if self.parts and self._size_bytes > _BYTES:
                     return False
                 letter = self.parts.setdefault(topic, part).records.add()
-                _fill(letter, content, source, offset, death)
+                _fill(letter, content, source, offset, death, self._group)
         self.moved[key.encode()] = row
         return True
 
@@ -157,18 +157,13 @@ async def copies_deleted_event(topics: Topics, topic: str, letter: Content) -> b
     return await topics.is_deleted_event(topic, partition, record.key, offset)
 
 
-def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:
+def _fill(
+    record: pb.Record, content: Content, source: Source, offset: int, death: Death, group: str
+) -> None:
     """Make ``record`` the dead letter: the original ``content``, with headers about its end."""
     record.MergeFromString(with_headers_for_map(content.encoded))
-    added = {headers.ATTEMPTS: death.attempts, headers.REASON: death.reason}
-    if source.topic == death.topic:  # a record that was redriven has its origin already
-        added |= {
-            headers.ORIGIN_TOPIC: source.topic,
-            headers.ORIGIN_PARTITION: source.partition,
-            headers.ORIGIN_OFFSET: offset,
-            headers.ORIGIN_TIMESTAMP_MS: content.timestamp_ms,
-        }
-        if content.version is not None:
-            added[headers.ORIGIN_VERSION] = content.version
-    for name, value in added.items():
-        record.headers[name] = str(value).encode()
+    origin = None
+    if source.topic == death.topic:  # otherwise it was redriven
+        time_ms, version = content.timestamp_ms, content.version
+        origin = headers.Origin(source.topic, source.partition, offset, time_ms, version)
+    record.headers.update(headers.dead_letter_headers(origin, group, death.attempts, death.reason))

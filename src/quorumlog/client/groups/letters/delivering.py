@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog._base.runtime.logger import get_logger
-from quorumlog._shared.handlers.source import Runner
+from quorumlog._shared.handlers.source import SourceScheduler
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
@@ -49,7 +49,7 @@ class Redeliveries:
     """The redriven records of one call of ``work``.
 
     Attributes:
-        checking: while this is locked, the runner must take no records from the member.
+        checking: while this is locked, the scheduler must take no records from the member.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Redeliveries:
     def wake(self) -> None:
         self._woken.set()
 
-    async def run(self, runner: Runner) -> None:
+    async def run(self, scheduler: SourceScheduler) -> None:
         while await self._woken.wait():
             self._woken.clear()
             self._is_searching = True
@@ -82,7 +82,7 @@ class Redeliveries:
             for origin in self._found:
                 if (owned := self._owned(origin)) is not None:
                     if owned not in self._running:
-                        runner.beside_reading(self._serve(owned))
+                        scheduler.start_reader(self._serve(owned))
                     self._running[owned] = True
 
     async def is_done(self) -> bool:
@@ -232,7 +232,7 @@ class Redeliveries:
             position = owned.reader.next_offset
             version = await self._version(owned, record, known)
             if version is not None and owned.reader.next_offset != position:
-                # The runner may have got the stream's deletion meanwhile, which must come last.
+                # The scheduler may have got the stream's deletion meanwhile, which must come last.
                 async with self.checking:
                     version = await self._version(owned, record, known)
         if self._owned(owned.source) is owned:

@@ -2,7 +2,7 @@
 
 A *round* appends the dead letters that wait, and then commits once. Each dead letter names its
 writer and round. The writer's key in the group's table has the first round that is not committed,
-so the dead letters of a member that is killed in between never count. Their lanes wait for the
+so the dead letters of a member that is killed in between never count. Their keys wait for the
 commit: a program that stores its own offsets must not get past a record whose letter may not count.
 """
 
@@ -43,7 +43,7 @@ class Letter:
     """
 
     place: TopicPartition
-    append: Callable[[Mapping[str, object]], Awaitable[RecordMetadata]]
+    append: Callable[[Mapping[str, bytes]], Awaitable[RecordMetadata]]
     is_due: Callable[[], bool]
     finish: Callable[[], None]
     is_finished: bool = False
@@ -156,7 +156,7 @@ class LetterWriter:
     async def _append(self, letter: Letter, writer: _Writer) -> tuple[str, int]:
         stamp = Stamp(writer.name, writer.next.round)
         return await self._counter.place_of(
-            letter.place.topic, await letter.append({COMMIT: stamp})
+            letter.place.topic, await letter.append({COMMIT: str(stamp).encode()})
         )
 
     async def _confirm(

@@ -13,9 +13,9 @@ import pytest
 from _shared.handlers.test_backlogs import fill, reader, remaining
 from quorumlog import JSON, RetryLater, UndecodableValue
 from quorumlog._base.runtime.metrics import Histogram
-from quorumlog._shared.handlers.calls import SLICE_S
+from quorumlog._shared.handlers.calls import MAX_RUN_S
 from quorumlog._shared.handlers.outputs import Output, current_outputs
-from quorumlog._shared.handlers.runner import InThreads, RecordRunner
+from quorumlog._shared.handlers.runner import InThreads, Runner
 from support.coordinators import on_nodes
 from support.waiting import until
 
@@ -55,13 +55,13 @@ async def never_called(_):
 @asynccontextmanager
 async def working(consumer, handler=lambda _: None, **options):
     """Yields when the first calls wait for threads."""
-    threads, run = Threads(handler), RecordRunner.run
+    threads, run = Threads(handler), Runner.run
 
-    def run_in_threads(runner, _):
-        threads.runner, runner._can_cancel = runner, False
-        return run(runner, InThreads(threads, threads.handle))
+    def run_in_threads(runner, _, call_back):
+        threads.runner, runner.can_cancel = runner, False
+        return run(runner, InThreads(threads, threads.handle), call_back)
 
-    with patch.object(RecordRunner, "run", run_in_threads):
+    with patch.object(Runner, "run", run_in_threads):
         threads.work = asyncio.create_task(consumer.work(never_called, concurrency=2, **options))
         await until(lambda: threads.waiting)
     yield threads
@@ -80,7 +80,7 @@ async def test_threads_need_no_event_loop_between_records(cluster, client, keys)
     await fill(client, COUNT, keys=keys)
     variable.set("of the caller")
     async with reader(client) as consumer, working(consumer, handle) as threads:
-        durations = threads.runner._reports._durations = Histogram()
+        durations = threads.runner._scheduler._reports._durations = Histogram()
         threads.run()
         assert threads.seen == list(range(COUNT))
         await threads.run_to_end()
@@ -126,7 +126,7 @@ async def test_threads_wait_for_an_event_loop_that_is_late(cluster, client):
     await fill(client, COUNT, keys=1)
     async with reader(client) as consumer, working(consumer) as threads:
         threads.run(3)
-        with patch.object(threads.runner, "_now_s", lambda: cluster.loop.time() + 2 * SLICE_S):
+        with patch.object(threads.runner, "now_s", lambda: cluster.loop.time() + 2 * MAX_RUN_S):
             threads.run()
         assert threads.seen == [0, 1, 2, 3]
         await threads.run_to_end()
@@ -175,7 +175,7 @@ async def test_a_revocation_commits_what_threads_have_just_handled(cluster, clie
     await fill(client, COUNT, keys=1)
     async with reader(client) as consumer, working(consumer) as threads:
         threads.run(5)
-        await threads.runner.release([("in", 0)], 0)
+        await threads.runner._scheduler.release([("in", 0)], 0)
         assert consumer.position("in", 0) == 5
         threads.run()
         assert threads.seen == list(range(5))
@@ -192,14 +192,14 @@ async def test_a_thread_leaves_its_call_to_an_event_loop_that_has_the_lock(clust
 
     await fill(client, COUNT, keys=1)
     async with reader(client) as consumer, working(consumer, handle) as threads:
-        dispatcher = threads.runner._dispatcher
-        with dispatcher:
-            calls = list(dispatcher.calls)
+        runner = threads.runner
+        with runner.lock:
+            calls = list(runner.calls)
             thread = threading.Thread(target=threads.run)
             thread.start()
             thread.join(20)
-            with dispatcher:
-                assert (thread.is_alive(), list(dispatcher.calls)) == (False, calls)
+            with runner.lock:
+                assert (thread.is_alive(), list(runner.calls)) == (False, calls)
         await threads.run_to_end()
     assert threads.seen == [0] * fails + list(range(COUNT))
 
@@ -257,7 +257,7 @@ async def test_a_thread_that_outlasts_the_work_keeps_its_key_and_finishes_nothin
             late = first.waiting.popleft()
             with pytest.raises(ZeroDivisionError):
                 await first.run_to_end()
-        assert not consumer._member.services.readers.outputs.strays._running
+        assert not consumer._member.services.readers.outputs.shared._in_flight
         async with working(consumer) as second:
             second.run()
             await asyncio.sleep(1)
@@ -273,7 +273,7 @@ async def test_a_thread_that_outlasts_the_work_keeps_its_key_and_finishes_nothin
 async def test_an_error_between_two_calls_ends_the_work(cluster, client):
     await fill(client, COUNT, keys=1)
     async with reader(client) as consumer, working(consumer) as threads:
-        with patch.object(threads.runner._dispatcher.backlog, "take", side_effect=MemoryError):
+        with patch.object(threads.runner._scheduler._backlog, "take", side_effect=MemoryError):
             threads.run()
         with pytest.raises(MemoryError):
             await threads.run_to_end()

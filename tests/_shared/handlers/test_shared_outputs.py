@@ -10,6 +10,7 @@ import pytest
 
 import quorumlog
 from quorumlog import StaleFencingToken
+from quorumlog.client.groups import session
 from quorumlog.eventstore import NewEvent
 from support.coordinators import on_nodes
 from support.group_members import fill, send
@@ -51,7 +52,9 @@ async def dead_letter_count(client):
 
 @pytest.mark.parametrize("kind", ["queue", "group", "checkpoint", "subscription"])
 @pytest.mark.parametrize("call", ["produce", "submit", "submit_many"])
-def test_a_refused_record_of_a_thread_pool_repeats_its_input_without_an_attempt(kind, call):
+def test_a_refused_record_of_a_thread_pool_leaves_its_input_unfinished(kind, call, monkeypatch):
+    monkeypatch.setattr(session, "_LOST_OUTPUT_DELAYS_MS", (0, 0))
+
     def handle(_):
         producers.append(client.producer("out", fencing_token=len(producers) + 1))
         pool.submit(getattr(producers[-1], call), [b""] if "many" in call else b"").result()
@@ -63,7 +66,10 @@ def test_a_refused_record_of_a_thread_pool_repeats_its_input_without_an_attempt(
         client.event_store("in").append("order-1", NewEvent({}, "placed"))
         client.create_topic("out")
         client.fence("out", 0, 2)
-        with reader(client, kind) as consumer:
+        with reader(client, kind, max_attempts=2) as consumer:
+            if kind != "queue":
+                with pytest.raises(StaleFencingToken):
+                    consumer.work(handle)
             consumer.work(handle)
         for producer in producers:
             producer.abort()
@@ -72,7 +78,9 @@ def test_a_refused_record_of_a_thread_pool_repeats_its_input_without_an_attempt(
 
 @pytest.mark.parametrize("accepts", [False, True])
 @on_nodes(1)
-async def test_a_job_whose_stray_is_always_refused_becomes_a_dead_letter(cluster, client, accepts):
+async def test_a_job_whose_shared_output_is_always_refused_becomes_a_dead_letter(
+    cluster, client, accepts
+):
     async def handle(job):
         attempts.append(job.attempt)
         await without_context(producer.produce(b""))
@@ -82,12 +90,14 @@ async def test_a_job_whose_stray_is_always_refused_becomes_a_dead_letter(cluster
     producer, attempts = await prepare(client, 3), []
     await work_for(30, reader(client, "queue", 2), handle, concurrency=2)
     producer.abort()
-    assert (Counter(attempts), await dead_letter_count(client)) == ({1: 6, 2: 3}, 3)
+    assert (Counter(attempts), await dead_letter_count(client)) == ({1: 3, 2: 3}, 3)
 
 
 @pytest.mark.parametrize("has_transaction", [False, True])
 @on_nodes(1)
-async def test_a_stray_that_is_always_refused_ends_the_work(cluster, client, has_transaction):
+async def test_a_shared_output_that_is_always_refused_ends_the_work(
+    cluster, client, has_transaction
+):
     async def handle(record):
         if record.offset == 4:
             await without_context(producer.produce(b""))
@@ -118,7 +128,7 @@ async def test_a_task_that_an_earlier_job_has_started_produces_for_a_later_one(c
             await writers[0]
 
     producer, is_due, offsets, writers = await prepare(client, 2), asyncio.Event(), [], []
-    await work_for(5, reader(client, "queue"), handle)
+    await work_for(10, reader(client, "queue", 2), handle)
     producer.abort()
     assert offsets == [0, 1, 1]
 
@@ -141,13 +151,17 @@ async def test_a_task_of_a_running_handler_produces_for_another_one(cluster, cli
             is_due.set()
             await is_written.wait()
 
+    async def note(record):
+        offsets.append(record.offset)
+
     producer, offsets = await prepare(client, 0), []
     is_due, is_written = asyncio.Event(), asyncio.Event()
     async with client.producer("in") as inputs:
         await inputs.send_many([(b"a", b""), (b"b", b"")])
     with nullcontext() if kind == "queue" else pytest.raises(StaleFencingToken):
-        await work_for(5, reader(client, kind), handle, concurrency=2)
+        await work_for(1.5, reader(client, kind, 2), handle, concurrency=2)
     producer.abort()
+    await work_for(10, reader(client, kind, 2), note)
     assert offsets.count(1) == 2
 
 
@@ -184,7 +198,7 @@ async def test_an_error_that_the_handler_has_taken_repeats_nothing(cluster, clie
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize("interval_s", [0.07, 1.3])
 @on_nodes(1)
-async def test_no_input_is_finished_without_its_stray_if_others_share_the_producer(
+async def test_no_input_is_finished_without_its_output_if_others_use_the_producer(
     cluster, client, kind, concurrency, interval_s
 ):
     async def report():
@@ -222,7 +236,7 @@ async def test_a_job_is_not_accepted_if_only_a_callback_got_the_failure(
 
 @pytest.mark.parametrize("kind", ["queue", "group"])
 @on_nodes(3)
-async def test_an_input_is_unfinished_while_its_stray_has_no_leader(cluster, client, kind):
+async def test_an_input_is_unfinished_while_its_shared_output_has_no_leader(cluster, client, kind):
     async def handle(_):
         await without_context(producer.produce(b""))
 
