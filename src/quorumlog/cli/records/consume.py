@@ -475,7 +475,7 @@ def _consume_in_group(
         ) as consumer,
     ):
         target = _open_stream(format)
-        is_done = None if follow or count else _end_check(client, consumer, topic)
+        is_done = None if follow or count else _end_check(client, consumer, topic, group)
         while count != 0 and not (stop.is_set() or (is_done and is_done())):
             records = _next_records(consumer, min(count or _GROUP_RECORDS, _GROUP_RECORDS))
             target.add(records)
@@ -502,7 +502,7 @@ def _next_records(consumer: "Consumer[bytes | None]", limit: int) -> "list[Consu
 
 
 def _end_check(
-    client: "Client", consumer: "Consumer[bytes | None]", topic: str
+    client: "Client", consumer: "Consumer[bytes | None]", topic: str, group: str
 ) -> Callable[[], bool]:
     """Return a function that tells whether the group has reached the present end of the topic.
 
@@ -523,7 +523,7 @@ def _end_check(
         # For the partitions of other members, ask for the committed positions. `ends` keeps only
         # the partitions that are not known to be finished.
         if len(own) < len(ends) and time.monotonic() >= describe_at_s:
-            for each in client.group(consumer.group).describe().partitions:
+            for each in client.group(group).describe().partitions:
                 if each.topic == topic and each.position >= ends.get(each.partition, 0):
                     ends.pop(each.partition, None)
             describe_at_s = time.monotonic() + _GROUP_POLL_S
