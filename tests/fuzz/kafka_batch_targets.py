@@ -8,10 +8,13 @@ from quorumlog.errors import InvalidArgument, InvalidBatch, QuorumlogError, Reco
 from quorumlog.log.filtering.matching import bounds_of
 from quorumlog.log.format.batch import CODEC_KAFKA, Batch, Draft, join_batches
 from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.libraries import UNCOMPRESSED
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.kafka.batches import incoming, outgoing
-from support.kafka_batches import CODECS, TIME_MS, TRANSLATED, Sent, built, finished, repaired
+from support.kafka_batches import CODECS, TIME_MS, Sent, built, finished, repaired
+
+TRANSLATED = incoming.Form(keeps_body=False, method=UNCOMPRESSED)
 
 _LIMITS: Final = Limits(max_record_bytes=9000, max_batch_bytes=64 * 1024)
 

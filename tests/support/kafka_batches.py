@@ -10,12 +10,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from kafka.record import MemoryRecords
 from kafka.record.default_records import DefaultRecordBatchBuilder
 
-from quorumlog.log.format.libraries import UNCOMPRESSED
-from quorumlog.server.kafka.batches.incoming import Form
-
 TIME_MS = 1_700_000_000_000
-TRANSLATED = Form(keeps_body=False, method=UNCOMPRESSED)
-"""Stores a batch in our own body, without compression."""
 
 CODECS = {
     "none": (0, bytes),

@@ -30,7 +30,7 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress, decompress, readable_methods
-from quorumlog.log.format.libraries import ZSTD_MODULE, zstd_library
+from quorumlog.log.format.libraries import UNCOMPRESSED, ZSTD_MODULE, zstd_library
 from quorumlog.log.format.messages import with_all_values
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_body
@@ -43,7 +43,6 @@ from sim.storage.keyed import KeyedLog
 from support.kafka_batches import (
     CODECS,
     TIME_MS,
-    TRANSLATED,
     Sent,
     batches_in,
     built,
@@ -52,6 +51,8 @@ from support.kafka_batches import (
     records_in,
     repaired,
 )
+
+TRANSLATED = incoming.Form(keeps_body=False, method=UNCOMPRESSED)
 
 APPEND_MS = TIME_MS + 5_000
 EVERY_CODEC = pytest.mark.parametrize("compression", CODECS)

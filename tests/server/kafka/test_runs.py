@@ -18,11 +18,12 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress
+from quorumlog.log.format.libraries import UNCOMPRESSED
 from quorumlog.log.format.records import encode_fields, encode_sparse_body, encode_versions
 from quorumlog.server.broker.limits import Limits
 from quorumlog.server.kafka.batches import incoming, outgoing
 from support.call_counts import counted_calls
-from support.kafka_batches import TIME_MS, TRANSLATED, Sent, batches_in, built, finished, records_in
+from support.kafka_batches import TIME_MS, Sent, batches_in, built, finished, records_in
 
 
 def content(rng):
@@ -38,7 +39,9 @@ def of_kafka(records, compression="none", form=incoming.AS_SENT):
 
 
 def with_headers(*headers):
-    return of_kafka([Sent(headers=headers)], form=TRANSLATED)
+    return of_kafka(
+        [Sent(headers=headers)], form=incoming.Form(keeps_body=False, method=UNCOMPRESSED)
+    )
 
 
 def value(rng):

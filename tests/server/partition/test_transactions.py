@@ -18,6 +18,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft, Kind, iterate_batches
+from quorumlog.log.format.libraries import UNCOMPRESSED
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.format.transaction_end import Outcome
 from quorumlog.log.key_index.paging import KeyRead
@@ -25,6 +26,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.server.access.callers import LOCAL_CALLER
 from quorumlog.server.admin import scavenging
+from quorumlog.server.kafka.batches import incoming
 from quorumlog.server.partition.producer_states import producer_states
 from quorumlog.server.partition.transactions import (
     Confirmation,
@@ -34,7 +36,7 @@ from quorumlog.server.partition.transactions import (
 from quorumlog.server.partition.values import At, Latest
 from quorumlog.types import RecordData
 from support.brokers import Brokers
-from support.kafka_batches import TRANSLATED, batches_in
+from support.kafka_batches import batches_in
 from support.kafka_wire import batch_of, records_in, schema, session_of
 from support.partition_transactions import Writer
 from support.virtual_time import simulated
@@ -72,7 +74,12 @@ async def read(broker, offset=0, wait_s=0, **options):
 async def test_readers_wait_at_an_open_transaction_and_get_no_aborted_record(config):
     async with writing(**config) as (brokers, one, two):
         broker = brokers.broker
-        assert await one.send(b"x1", b"y" * 100, form=TRANSLATED) == 0
+        assert (
+            await one.send(
+                b"x1", b"y" * 100, form=incoming.Form(keeps_body=False, method=UNCOMPRESSED)
+            )
+            == 0
+        )
         assert await two.send(b"x2") == 2
         await broker.produce("t", 0, PLAIN)
         await two.end(COMMIT)
