@@ -270,10 +270,6 @@ class LogService:
                 fetched = await cursor.read(hold, size_bytes, wait_s, heartbeat_s)
                 message, read_bytes = self._message_of(fetched, cursor), len(fetched.data)
                 del fetched  # the message may wait long, and has a copy
-                if hold.is_refused and stream.may_end:
-                    # A heartbeat, because a client's time for retries begins at its last response.
-                    yield message
-                    raise holds.RequestAgain(cursor.offset)
                 sent_bytes = len(message.batches)
                 if sent_bytes > allowance_bytes:
                     yield message.heartbeat(cursor.offset, withheld_bytes=sent_bytes)
@@ -293,7 +289,6 @@ class LogService:
             cursor.offset = message.next_offset
             is_behind = cursor.offset < message.high_watermark
             del message
-            stream.note_sent(sent_bytes, is_behind=is_behind)
             allowance_bytes -= sent_bytes
             if allowance_bytes < sent_bytes or not (request.follow or is_behind):
                 return

@@ -70,7 +70,6 @@ class ClockExchange:
         tolerance_s: float,
         first_interval_s: float,
         neighbours: Callable[[], Sequence[NodeId]],
-        has_contact: Callable[[NodeId], bool],
         send: Callable[[NodeId, RaftGroupId, bytes], None],
     ) -> None:
         """Sends nothing before :meth:`start`.
@@ -80,7 +79,6 @@ class ClockExchange:
             tolerance_s: clocks that differ by more than this disagree.
             first_interval_s: between the first questions.
             neighbours: returns the nodes that share groups with this one.
-            has_contact: whether a node sends heartbeats.
         """
         self._machine = machine_of(node_id)
         self._own = clock
@@ -88,7 +86,6 @@ class ClockExchange:
         self._tolerance_s = tolerance_s
         self._first_interval_s = min(first_interval_s, interval_s)
         self._neighbours = neighbours
-        self._has_contact = has_contact
         self._send = send
         self._offsets = ClockOffsets(tolerance_s, _COUNTED_INTERVALS * interval_s)
         self.clock = MajorityClock(clock, self._offsets)
@@ -124,20 +121,15 @@ class ClockExchange:
     def trust(self) -> ClockTrust:
         """How this node's wall clock compares with those of other nodes."""
         trust = self._offsets.trust(self._own.monotonic_s(), self._own.wall_ms())
-        if trust is ClockTrust.UNKNOWN:
-            neighbours = [peer for peer in self._neighbours() if machine_of(peer) != self._machine]
-            if not neighbours or any(map(self._lacks_clock_messages, neighbours)):
-                return ClockTrust.ALONE
+        others = (peer for peer in self._neighbours() if machine_of(peer) != self._machine)
+        if trust is ClockTrust.UNKNOWN and not any(others):
+            return ClockTrust.ALONE
         return trust
 
     @property
     def cluster_time(self) -> ClusterTime | None:
         """See :meth:`ClockOffsets.cluster_time`."""
         return self._offsets.cluster_time(self._own.monotonic_s(), self._own.wall_ms())
-
-    def _lacks_clock_messages(self, peer: NodeId) -> bool:
-        """Whether ``peer`` is up but does not know these messages, because it runs release 0.1."""
-        return self._unanswered.get(peer, 0) >= _FIRST_QUESTIONS and self._has_contact(peer)
 
     @property
     def offsets_s(self) -> dict[NodeId, float]:

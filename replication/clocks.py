@@ -2,7 +2,7 @@
 
 A node regularly asks each neighbour for its time. The answer has the token of the question, so the
 offset is known within half a round trip, as in NTP (RFC 5905, section 8). The messages use the
-reserved group number :data:`CLOCK_GROUP`, which release 0.1 ignores. Little-endian. Additional
+reserved group number :data:`CLOCK_GROUP`. Little-endian. Additional
 bytes and other versions are ignored:
 
 ======  ====  ============  ===================================================================
@@ -70,7 +70,7 @@ class ClockTrust(Enum):
     CONFIRMED = "confirmed"
     """It agrees with a majority of the nodes whose clocks are known, including this node."""
     ALONE = "alone"
-    """There is no clock to compare with: no other node, or only nodes of release 0.1."""
+    """There is no clock to compare with, because there is no other node."""
     UNKNOWN = "unknown"
     """There are other nodes, but none has answered lately."""
     DISPUTED = "disputed"

@@ -64,7 +64,7 @@ class ReplicationConfig:
 
     quiesce_after_s: float = 1.0
     """A group that cannot replicate while it is quiesced is quiesced after this time without
-    proposals. That is a group with one member, or with a member on a release before 0.4. Other
+    proposals. That is a group with one member, or without a member that answers. Other
     groups are quiesced whenever their followers keep up. Infinite: the groups of this node do not
     replicate while they are quiesced.
 

@@ -5,8 +5,7 @@ All groups of a node report their saves and flushes here. From that the node kno
 than usual an election or a leadership transfer may take (:attr:`RaftCore.disk_delay_s`), whether
 the disk of another voter is faster, and when to warn the operator.
 
-The report to other nodes is a message of the reserved group :data:`DISK_GROUP`, which release 0.1
-ignores. Little-endian:
+The report to other nodes is a message of the reserved group :data:`DISK_GROUP`. Little-endian:
 
 ======  ====  =======  ===================================================================
 offset  size  field    meaning

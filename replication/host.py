@@ -166,7 +166,6 @@ class GroupHost:
             tolerance_s=self._config.clock_tolerance_s,
             first_interval_s=self._config.raft.heartbeat_s,
             neighbours=self._quiescer.neighbours,
-            has_contact=self.has_contact,
             send=transport.send,
         )
         self.clock = self._clocks.clock
@@ -348,7 +347,7 @@ class GroupHost:
     @property
     def clock_offsets_s(self) -> dict[NodeId, float]:
         """How many seconds the wall clock of each node that shares groups with this one is ahead of
-        this node's clock. Without nodes that have not answered lately, or run release 0.1."""
+        this node's clock. Without nodes that have not answered lately."""
         return self._clocks.offsets_s
 
     @property

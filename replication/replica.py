@@ -379,8 +379,7 @@ class Replica:
         return self._clock.monotonic_s() - progress.caught_up_at
 
     def is_loading_on(self, peer: NodeId) -> bool:
-        """Whether ``peer`` has last reported that its replica is loading. Releases before 0.7
-        never do."""
+        """Whether ``peer`` has last reported that its replica is loading."""
         return self.group in self._timers.loading_on(peer)
 
     def is_busy(self, peer: NodeId) -> bool:

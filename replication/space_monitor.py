@@ -2,8 +2,8 @@
 
 A follower with a full disk may have to delete batches before it can write the command that deletes
 them. It asks its leader for the present start of the log. That is committed, so everything before
-it may be deleted at once. Question and answer use the reserved group number :data:`SPACE_GROUP`,
-which release 0.1 ignores. Little-endian. Additional bytes and other versions are ignored:
+it may be deleted at once. Question and answer use the reserved group number :data:`SPACE_GROUP`.
+Little-endian. Additional bytes and other versions are ignored:
 
 ======  ====  ============  ===================================================================
 offset  size  field         meaning

@@ -13,8 +13,7 @@ type  message         fields
 4     AppendResponse  term u64, success u8, match_index u64, rejected_index u64, conflict_index
                       u64, conflict_term u64, read_round u64
 5     TimeoutNow      term u64
-6     VoteResponse    as type 2, for a weak vote. Releases before 0.6 drop it, so they never count
-                      it in full
+6     VoteResponse    as type 2, for a weak vote
 ====  ==============  ===========================================================================
 """
 

@@ -6,7 +6,6 @@ allowance *pushes* its responses, and a paused consumer may leave one in gRPC fo
 other consumers must not wait for it.
 """
 
-import math
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -18,30 +17,15 @@ from quorumlog.server.access.callers import Caller
 from quorumlog.server.access.gate import Gate
 from quorumlog.server.broker.response_memory import CallHold, Hold, Purpose, ResponseMemory
 
-_PUSH_WAIT_S: Final = 1.0
-"""A stream that its client reopens waits at most this long for memory."""
 MAX_WAIT_S: Final = 20.0
 """A unary call, which has no heartbeats, waits at most this long for memory."""
 
 
-class RequestAgain(Overloaded):
-    """Ends a stream for which the node has no memory. The client opens it again when it has room
-    for records. This is flow control, and is not counted as an error."""
-
-    def __init__(self, offset: int) -> None:
-        super().__init__(f"too many responses are unread: call again from offset {offset}")
-
-
 class StreamHolds:
-    """The holds for the requested responses of one stream.
-
-    Attributes:
-        may_end: the stream ends with :class:`RequestAgain` if its next hold gets no memory.
-    """
+    """The holds for the requested responses of one stream."""
 
     def __init__(self, memory: ResponseMemory, scope: Hashable = None) -> None:
         """A client's streams with different ``scope`` do not wait for each other."""
-        self.may_end = False
         self._memory = memory
         self._scope = scope
 
@@ -51,9 +35,6 @@ class StreamHolds:
 
     def hand_over(self, hold: Hold) -> None:
         """The response of ``hold`` is about to be sent."""
-
-    def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
-        """The transport has taken a response."""
 
 
 class SubscriptionHolds(StreamHolds):
@@ -76,30 +57,6 @@ class _KeptOpen(StreamHolds):
         return CallHold(self._memory, kind="pushed")
 
 
-class _Reopened(StreamHolds):
-    """Pushes to a Python client of release 0.4 or 0.5. It opens a stream only when it has room, so
-    the first records count as requested."""
-
-    _ceiling_bytes = math.inf
-
-    def next_hold(self, topic: str | None) -> Hold:
-        if not self.may_end:
-            return super().next_hold(topic)
-        owner = (CLIENT.get(), "pushed", topic, self._ceiling_bytes)
-        return CallHold(
-            self._memory,
-            owner,
-            kind="pushed",
-            ceiling_bytes=self._ceiling_bytes,
-            patience_s=_PUSH_WAIT_S,
-        )
-
-    def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
-        self.may_end = self.may_end or size_bytes > 0
-        # With a third of the account in use, it pushes nothing to a consumer that is behind.
-        self._ceiling_bytes = self._memory.limit_bytes // 3 if is_behind else math.inf
-
-
 class _UnaryHold(CallHold):
     __slots__ = ()
 
@@ -118,9 +75,6 @@ def purpose_of(caller: Caller, gate: Gate) -> Purpose:
 def for_consume(memory: ResponseMemory, request: pb.ConsumeRequest) -> StreamHolds:
     if request.allowance_bytes:
         return StreamHolds(memory)
-    # These clients do not name themselves, but always send both fields.
-    if request.topic_id and request.methods:
-        return _Reopened(memory)
     return _KeptOpen(memory)
 
 

@@ -34,7 +34,6 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.metrics import RequestMetrics
 from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
-from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange, QuorumlogError, UnknownTopic
 from quorumlog.server.access.call_rules import Callers, rule_of
@@ -177,7 +176,7 @@ class Method:
         except Exception as error:
             # Callers end streams by cancelling them. The services count the single requests.
             reason = reason_of(error, caller)
-            if reason != CANCELLED and not isinstance(error, RequestAgain):
+            if reason != CANCELLED:
                 self._requests.count_error(self.path, reason)
             raise
         finally:

@@ -52,13 +52,13 @@ CODEC_ZSTD: Final = 1
 CODEC_PACKED: Final = 8
 CODEC_KAFKA: Final = 16
 CODEC_BOUNDED: Final = 32
-"""The last three are bits, beside a method of compression. They need feature level 0.4.
+"""The last three are bits, beside a method of compression.
 ``compression.py`` explains each codec."""
 
 SPARSE: Final = 1
 ENCRYPTED: Final = 2
 TRANSACTIONAL: Final = 4
-"""This flag needs feature level 0.4. No client gets a batch with it."""
+"""No client gets a batch with this flag."""
 ENCRYPTION_OVERHEAD_BYTES: Final = 32
 """The body of an ENCRYPTED batch is longer than the plain body by this."""
 

@@ -13,7 +13,7 @@ codec           body
 48 + method     the same, and the two times at its beginning are bounds of those of its records
 ==============  ================================================================================
 
-All releases read 0 and 1. The others need feature level 0.4, and a node translates them for a
+All releases read 0 and 1. A node translates the others for a
 client that has not named their method in its request (docs/design/kafka.md).
 
 ``body_crc`` and ``body_length`` in the header are those of the stored body. So batches can be
@@ -143,7 +143,7 @@ def shrink(body: bytes, level: int = DEFAULT_LEVEL) -> tuple[bytes, int]:
 
 
 def pack(plain: bytes, method: int, work: WorkMeter) -> Generator[None, None, tuple[bytes, int]]:
-    """As :func:`shrink`, with any method and with pauses. The result needs feature level 0.4."""
+    """As :func:`shrink`, with any method and with pauses."""
     from quorumlog.log.format.kafka import compression
 
     packed = yield from compression.compress(plain, method, work)
@@ -161,8 +161,8 @@ def shrink_like(plain: bytes, codec: int, level: int = DEFAULT_LEVEL) -> tuple[b
 
 
 def with_method(draft: Draft, name: str) -> Draft:
-    """Return ``draft`` compressed with the method ``name``, unless that makes it larger. The result
-    needs feature level 0.4. Errors as :func:`decompress`."""
+    """Return ``draft`` compressed with the method ``name``, unless that makes it larger. Errors
+    as :func:`decompress`."""
     plain = bytes(decompress(draft.body, draft.codec))
     body, codec = at_once(pack(plain, NAMES.index(name), WorkMeter()))
     return replace(draft, body=body, body_crc=crc32c(body), codec=codec)

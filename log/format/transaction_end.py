@@ -1,6 +1,6 @@
 """The command that ends a transaction of Kafka in one partition: the body of a COMMAND batch.
 
-It has an index, but no offset. It needs feature level 0.4 (docs/design/transactions.md).
+It has an index, but no offset (docs/design/transactions.md).
 
 ======  ====  ============  ====================================================================
 offset  size  field         meaning (little-endian)

@@ -21,7 +21,7 @@ type  message         numbers
 72    EMPTY_REQUEST   an index through which the group is committed without the receiver, 0
 73    EMPTY_ANSWER    the index of the request, 0. The sender's log is empty
 74    PURGE_QUESTION  a nonce, the offset up to which the receiver has to purge. Its
-                      CLEAN_ANSWER has the offset up to which it has. Needs feature level 0.4
+                      CLEAN_ANSWER has the offset up to which it has
 ====  ==============  =========================================================================
 """
 

@@ -28,15 +28,14 @@ offset  size  field             meaning
 ======  ====  ================  ================================================================
 
 An entry of ``unquiesced`` with the group :data:`HEARTBEAT_GROUP` says that the sender is idle
-(:mod:`quorumlog.replication.quiescence.rest`). Release 0.1 ignores it, as any unknown group.
+(:mod:`quorumlog.replication.quiescence.rest`).
 
 A first entry of ``unquiesced`` with the group :data:`NOTICE_GROUP` says that quiesced groups of the
 sender can replicate. In the place of ``announced_in``, it has the number of messages with commit
-notices that this process has sent to the receiver. Releases before 0.4 ignore it.
+notices that this process has sent to the receiver.
 
 The next entries with the group :data:`LOADING_GROUP` have, in the place of ``announced_in``, the
-groups whose replicas on the sender are loading (:mod:`quorumlog.replication.readiness`). Releases
-before 0.7 ignore them.
+groups whose replicas on the sender are loading (:mod:`quorumlog.replication.readiness`).
 """
 
 import struct

@@ -4,7 +4,6 @@ A node may have thousands of groups, and their own heartbeats would keep it busy
 followers keep up is *quiesced*: it has no heartbeats and no timers, and sends only its batches. In
 their place, two nodes exchange one heartbeat for all the groups that they share. When the
 heartbeats of a node stop, the groups that it leads become *active* again, and elect another leader.
-A group with a member on a release before 0.4 is quiesced only while it has no traffic.
 
 ``protocol.py`` decides what the heartbeats say. :class:`Quiescer` runs its timer, and connects it
 to the replicas and the network. A cluster without partitions and without work *rests*: it sends

@@ -2,8 +2,7 @@
 
 A node is *idle* if its only group has been quiesced for a while, and nothing has needed a leader.
 Its heartbeats say so. A node *rests* while it is idle, and so are all nodes that it hears: it sends
-heartbeats at a longer interval, and waits longer for those of others. Nodes of release 0.1 are
-never idle.
+heartbeats at a longer interval, and waits longer for those of others.
 
 A node that has work sends a heartbeat at once, which ends the rest of all others. A node that is
 silent for an election timeout from then on has failed. So a request waits no longer for a new

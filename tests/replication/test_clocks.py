@@ -158,9 +158,8 @@ async def test_two_nodes_that_disagree_are_both_disputed_and_one_alone_is_alone(
 
 
 @simulated
-async def test_nodes_of_release_0_1_do_not_count_as_clocks() -> None:
+async def test_a_node_whose_neighbours_do_not_answer_is_not_alone() -> None:
     sent: list[NodeId] = []
-    contacts = {B}
 
     def send(peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         assert group == CLOCK_GROUP
@@ -173,17 +172,14 @@ async def test_nodes_of_release_0_1_do_not_count_as_clocks() -> None:
         tolerance_s=5,
         first_interval_s=0.1,
         neighbours=lambda: (B, C),
-        has_contact=contacts.__contains__,
         send=send,
     )
     exchange.start()
     await asyncio.sleep(0.5)
     assert exchange.trust is ClockTrust.UNKNOWN
     await asyncio.sleep(10)
-    assert exchange.trust is ClockTrust.ALONE
     # Ten questions to each neighbour in quick succession, and then one per interval.
     assert 20 <= len(sent) <= 24
-    contacts.clear()
     assert exchange.trust is ClockTrust.UNKNOWN
     exchange.close()
 
@@ -206,7 +202,6 @@ async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
         tolerance_s=5,
         first_interval_s=0.1,
         neighbours=lambda: (B, C),
-        has_contact=lambda peer: True,
         send=send,
     )
     exchange.start()
@@ -239,7 +234,6 @@ async def test_the_workers_of_a_machine_count_as_one_clock(wrong, right, trust) 
         tolerance_s=5,
         first_interval_s=0.1,
         neighbours=lambda: (*wrong, *right),
-        has_contact=lambda peer: True,
         send=send,
     )
     exchange.start()

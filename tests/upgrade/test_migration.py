@@ -46,7 +46,7 @@ def files_in(directory):
 async def test_a_node_is_ready_only_at_the_new_level(tmp_path, release, directory):
     extract_data(release, tmp_path)
     async with node_in(tmp_path / directory) as node:
-        assert node.broker.metadata.level == (0, 6)
+        assert node._broker.metadata.level == (0, 6)
         assert mark_of(tmp_path / directory) == [0, 6]
 
 
@@ -70,7 +70,7 @@ async def test_a_migration_that_ends_after_the_mark_is_completed_by_the_next_sta
         finally:
             await node.close()
     async with node_in(tmp_path / "killed") as node:
-        assert node.broker.metadata.level == (0, 6)
+        assert node._broker.metadata.level == (0, 6)
 
 
 def test_a_repair_marks_the_directory_that_it_changes(tmp_path):

@@ -10,7 +10,6 @@ import pytest
 from quorumlog._base.runtime.scheduler import CLIENT
 from quorumlog._shared.net import local_calls
 from quorumlog.api.log_service import LogService
-from quorumlog.errors import Overloaded
 from quorumlog.local.sessions import Session
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import plain_pb2
@@ -50,7 +49,6 @@ def others(memory):
 
 
 def consume_request(cluster, offset=0, **fields):
-    """By default, the request of the Python client of release 0.5."""
     fields.setdefault("methods", readable_methods())
     fields.setdefault("topic_id", cluster.metadata.topic_id("t"))
     return pb.ConsumeRequest(topic="t", start={"offset": offset}, **fields)
@@ -82,7 +80,7 @@ async def stall(cluster, client, path, *requests):
 
 @pytest.mark.parametrize("method", ["Consume", "Tail", "ConsumeSelected", "Read"])
 async def test_beyond_the_pool_a_stalled_client_costs_one_response(cluster, memory, others, method):
-    request = consume_request(cluster)
+    request = consume_request(cluster, allowance_bytes=1 << 30 if method == "Consume" else 0)
     calls = {
         "Consume": [(LOG + method, request)] * 8,
         "Tail": [(LOG + method, *(pb.TailRequest(id=n, consume=request) for n in range(8)))],
@@ -123,12 +121,7 @@ async def test_subscriptions_that_share_a_large_read_stay_within_the_account(clu
 async def test_a_paused_consumer_does_not_stop_another_one_of_its_client(cluster, others):
     async with consume(cluster) as paused:
         await anext(paused), await anext(paused)
-        async with consume(cluster) as responses:
-            assert values_of(await anext(responses)) == VALUES[:1]
-            # Without this heartbeat, the wait would count against the client's retry_timeout_s.
-            assert (await anext(responses)).next_offset == 1
-            with pytest.raises(Overloaded, match="from offset 1"):
-                await anext(responses)
+        assert await replay(cluster) == VALUES
         assert await replay(cluster, offset=2) == VALUES[2:]
         assert await replay(cluster, allowance_bytes=1 << 30) == VALUES
         assert await replay(cluster, topic_id=0) == VALUES
@@ -231,7 +224,7 @@ async def test_a_session_gets_no_further_response_while_its_buffer_is_full(
     for call in range(3):
         if is_stream:
             session.arrived(local_calls.OPEN, call, f"{LOG}Consume".encode())
-            request = consume_request(cluster, offset=2)
+            request = consume_request(cluster, offset=2, allowance_bytes=1 << 30)
             session.arrived(local_calls.MESSAGE, call, request.SerializeToString())
         else:
             session.arrived(local_calls.UNARY, call, f"{LOG}Fetch\0".encode() + fetch)

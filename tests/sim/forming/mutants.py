@@ -159,11 +159,13 @@ def _accepts_in_a_cluster(prepare: Any) -> Any:
 
 
 def _decision_sent_before_saved(enter: Any) -> Any:
-    async def mutant(self: Bootstrap, cluster_id: str, voters: tuple[Seat, ...]) -> None:
+    async def mutant(
+        self: Bootstrap, cluster_id: str, voters: tuple[Seat, ...], level: Any
+    ) -> None:
         proposal = self.identity.accepted
         if proposal is not None and proposal.coordinator == self.identity.node_id:
             await self._send_to_members(proposal, "BootstrapDecide")
-        await enter(self, cluster_id, voters)
+        await enter(self, cluster_id, voters, level)
 
     return mutant
 

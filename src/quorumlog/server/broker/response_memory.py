@@ -113,8 +113,6 @@ class ResponseMemory:
         self._by_purpose: Counter[Purpose] = Counter()
         self._conversions = asyncio.Semaphore(_CONVERSIONS)
         self._held: dict[Hashable, int] = {}
-        self._granted_s: dict[Hashable, float] = {}
-        """When each owner that holds memory last got some for a read."""
         self._waiting: dict[Hashable, dict[Hold, tuple[int, asyncio.Event]]] = {}
         """The holds that wait, by owner, with the size that they want."""
         self._favored: dict[Hashable, None] = {}
@@ -193,8 +191,6 @@ class ResponseMemory:
         held_bytes = self._held.pop(hold.owner, 0) + added_bytes
         if held_bytes:
             self._held[hold.owner] = held_bytes
-        else:
-            self._granted_s.pop(hold.owner, None)
         client = self._client(hold.client)
         client.held_bytes += added_bytes
         self._recount(client)
@@ -232,9 +228,7 @@ class ResponseMemory:
         """If it is not, no other client has to give up memory for it."""
         if hold.owner in self._held and self.room_for(hold.owner) < _READ_BYTES * hold.COPIES:
             return False
-        if hold.purpose == "download" and self._by_purpose["download"] >= self.limit_bytes // 4:
-            return False
-        return self.used_bytes < hold.ceiling_bytes
+        return hold.purpose != "download" or self._by_purpose["download"] < self.limit_bytes // 4
 
     def _may_grant(self, hold: "Hold") -> bool:
         return self._has_room(hold) and self._is_within_own_limits(hold)
@@ -244,7 +238,7 @@ class ResponseMemory:
             self._trials[hold.kind] = hold
         room_bytes = self.room_for(hold.owner) // hold.COPIES
         hold.granted_bytes = min(max_bytes, SMALL_BYTES if room_bytes < _READ_BYTES else room_bytes)
-        hold.granted_s = self._granted_s[hold.owner] = _now_s()
+        hold.granted_s = _now_s()
         client = self._client(hold.client)
         client.turn, client.is_new = next(self._turns), False
         self._resize(hold, max(hold.granted_bytes, hold.least_bytes, hold.size_bytes))
@@ -411,8 +405,6 @@ class Hold:
 
     __slots__ = (
         "_memory",
-        "_patience_s",
-        "ceiling_bytes",
         "client",
         "granted_bytes",
         "granted_s",
@@ -431,23 +423,17 @@ class Hold:
         *,
         kind: str = "requested",
         purpose: Purpose = "read",
-        ceiling_bytes: float = math.inf,
-        patience_s: float | None = None,
     ) -> None:
         """
         Args:
             owner: None: it shares none with other holds.
             kind: of its reader. Kinds take turns, because a crowd mostly runs one program.
-            ceiling_bytes: the use at which it gets nothing. The same for all holds of an owner.
-            patience_s: replaces timeouts. It waits until this time after its owner last got memory.
         """
-        self._patience_s = patience_s
         self._memory = memory
         self.client = CLIENT.get()
         self.owner: Hashable = object() if owner is None else owner
         self.kind = kind
         self.purpose = purpose
-        self.ceiling_bytes = ceiling_bytes
         self.size_bytes = self.granted_bytes = 0
         self.least_bytes = _READ_BYTES
         self.granted_s = 0.0
@@ -476,9 +462,6 @@ class Hold:
     async def reserve(self, max_bytes: int, timeout_s: float | None = None) -> int:
         """As :meth:`take`, but wait for the memory."""
         if not self.take(max_bytes):
-            if self._patience_s is not None:
-                granted_s = self._memory._granted_s.get(self.owner, -math.inf)
-                timeout_s = max(granted_s + self._patience_s - _now_s(), 0)
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await self._memory._wait(self, max_bytes)

@@ -1,6 +1,6 @@
 """Translates fetched batches for a reader that cannot decode them as they are stored.
 
-From feature level 0.4 on, a batch can have Kafka's body, or one that a node has compressed
+A batch can have Kafka's body, or one that a node has compressed
 (``log/format/compression.py``). A client names the methods of compression that it can read in the
 field ``methods`` of its request. Clients of earlier releases and of other languages name none. So
 do the readers inside a node, because the translation here lets heartbeats pass, and theirs would

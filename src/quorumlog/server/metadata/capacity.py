@@ -23,8 +23,7 @@ from quorumlog.server.metadata.state import MetadataState
 from quorumlog.types import NodeId
 
 CAPACITY_TAG: Final = "parts"
-"""The gossip tag with a node's limit, in partitions without a key index. Nodes of release 0.1 do
-not have it."""
+"""The gossip tag with a node's limit, in partitions without a key index."""
 
 DESCRIPTORS_PER_PARTITION: Final = 2
 """One for the active segment, and one for term and vote. Readers of old segments briefly need more.

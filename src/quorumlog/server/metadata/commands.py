@@ -21,7 +21,7 @@ from quorumlog.server.metadata.quotas import check_quota
 
 BARRIER: Final = metadata_pb2.Command(replicas_moved=metadata_pb2.ReplicasMoved())
 """A command that changes nothing. The index in its result covers all commands that were committed
-before. The leader answers it as a read. Leaders of releases 0.1 and 0.2 append it."""
+before. The leader answers it as a read."""
 
 
 def parse_command(encoded: bytes) -> metadata_pb2.Command:

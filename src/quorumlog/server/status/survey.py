@@ -202,7 +202,7 @@ class GroupSurvey:
     async def _reports_of(
         self, nodes: Sequence[NodeId], groups: Sequence[RaftGroupId]
     ) -> dict[NodeId, NodeReport]:
-        """The reports of those ``nodes`` that answer all requests. Release 0.1 answers none."""
+        """The reports of those ``nodes`` that answer all requests."""
 
         def log_failure(node: NodeId, error: QuorumlogError) -> None:
             # At debug level: clients can ask for the status every second, and it shows this.

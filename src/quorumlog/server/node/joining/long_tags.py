@@ -3,7 +3,7 @@
 The *tags* of a node are names and values that gossip spreads about it, such as its addresses.
 Two host names of 253 bytes exceed that limit by themselves. So a node leaves out the tags that do
 not fit, and publishes their digest instead. Other nodes ask it for them with the call ``Identify``.
-Tags that fit are published unchanged, so nodes of release 0.3 see all that they saw before.
+Tags that fit are published unchanged.
 
 ``node.py`` wraps its gossip in :class:`LongTags`, and ``peer_port.py`` answers ``Identify`` with
 its ``left_out``.

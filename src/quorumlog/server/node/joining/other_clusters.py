@@ -34,7 +34,7 @@ MAX_SUSPECTS: Final = 16
 
 _CHECK_INTERVAL_S: Final = 1.0
 _FORGET_S: Final = 45.0
-"""A suspect is dropped after this time without a call. Release 0.4 calls at least every 33 s."""
+"""A suspect is dropped after this time without a call. A node calls at least every 33 s."""
 _LOG_INTERVAL_S: Final = 60.0
 
 _log = get_logger(__name__)
@@ -53,7 +53,7 @@ class _Suspect:
 
     Attributes:
         has_called: it has opened a stream to this node, which shows that it claims the address.
-        callee: the node that it wanted to reach. Empty before release 0.6.
+        callee: the node that it wanted to reach. May be empty.
         member: the node that its cluster has listed at this node's address.
         occupies: the member of this cluster at whose address it has responded.
         conflict: the result of the last check.

@@ -44,7 +44,7 @@ class ReplicaState(StrEnum):
     CLOSED = "closed"
     """The node is up, and reports that the replica is fenced or could not be opened."""
     UNKNOWN = "unknown"
-    """There is no report of a leader: there is none, it did not answer, or it runs release 0.1."""
+    """There is no report of a leader: there is none, or it did not answer."""
 
 
 @dataclass(frozen=True, slots=True)
