@@ -245,7 +245,9 @@ def test_programs_of_release_0_8_and_of_this_one_share_one_node(path, first):
         assert one("table.put('a', b'1', if_absent=True) > 0") == "True"
         node = node_of(path)
         assert other("table.get('a').value") == "b'1'"
-        assert node_of(path) == node
+        # The later release takes the directory over, and keeps it.
+        assert (node_of(path) == node) == (first is None)
+        assert one("table.get('a').value") == "b'1'"
         with quorumlog.connect(path, exclusive=True) as alone, pytest.raises(quorumlog.LogLocked):
             alone.list_topics()
     wait_for("the end of the node", lambda: not is_served(path), 60)
