@@ -74,12 +74,8 @@ async def read(broker, offset=0, wait_s=0, **options):
 async def test_readers_wait_at_an_open_transaction_and_get_no_aborted_record(config):
     async with writing(**config) as (brokers, one, two):
         broker = brokers.broker
-        assert (
-            await one.send(
-                b"x1", b"y" * 100, form=incoming.Form(keeps_body=False, method=UNCOMPRESSED)
-            )
-            == 0
-        )
+        translated = incoming.Form(keeps_body=False, method=UNCOMPRESSED)
+        assert await one.send(b"x1", b"y" * 100, form=translated) == 0
         assert await two.send(b"x2") == 2
         await broker.produce("t", 0, PLAIN)
         await two.end(COMMIT)
