@@ -106,96 +106,122 @@ class GroupHost:
         keys: "KeyRing | None" = None,
         read_executor: Executor | None = None,
         budgets: Budgets = DEFAULT_BUDGETS,
+        contents: "Callable[[], Contents | None]" = lambda: None,
+        metadata_has_grown: Callable[[], bool] = lambda: False,
     ) -> None:
-        """``hard_state_executor`` saves terms and votes and flushes the journal, so that these do
-        not wait behind the flushes of all groups; None: ``executor`` does. ``keys`` encrypt the
-        journal, which serves only the groups that have this key ring. ``read_executor`` reads what
-        is not in the page cache; None: ``executor`` does."""
+        """
+        Args:
+            hard_state_executor: saves terms and votes and flushes the journal, so that these do not
+                wait behind the flushes of all groups. None: ``executor`` does.
+            keys: encrypt the journal, which serves only the groups that have this key ring.
+            read_executor: reads what is not in the page cache. None: ``executor`` does.
+            contents: returns what the owner knows of its logs, or None if they are no partitions.
+                It is first called after damage.
+            metadata_has_grown: blocks. Tells from damaged files whether a cluster that this node
+                has formed alone has got further voters.
+        """
         self.node_id = node_id
+        self.budgets = budgets
+        self.executor = executor
+        self.disk = disk
+        self._directory = directory
+        self._config = config or ReplicationConfig()
+        self._rng = rng
+        self._send = transport.send
+        self._events = events
+        self._contents = contents
+        self._metadata_has_grown = metadata_has_grown
+
         self.counts = HostCounts()
         self.replicas: dict[RaftGroupId, Replica] = {}
-        self._config = config or ReplicationConfig()
-        self.budgets = budgets
-        self._batch_memory = BatchMemory(budgets, self._unflushed_bytes, clock.monotonic_s)
-        self.is_crowded = self._batch_memory.is_crowded
-        self.is_read_only = self._config.is_read_only
-        self._files = GroupFiles(
-            disk, directory, clock, node_id, keys, self._config.journal, budgets.tail_bytes
-        )
-        self._disk = self.disk = disk
-        self._directory = directory
-        self.only_copy_advice = only_copy_advice(directory, keys)
-        self.metadata_has_grown: Callable[[], bool] | None = None
-        """Blocks. Tells from damaged files whether a cluster that this node has formed alone has
-        got further voters. The owner sets it if the node has a network."""
-        self._has_spare_handles = True
-        self.executor = executor
-        self.reads = DiskReads(read_executor or executor)
-        self._events = events
-        self._closed = False
         self._specs: dict[RaftGroupId, GroupSpec] = {}
         self._restored: dict[RaftGroupId, list[str]] = {}
         """The segments to examine when their group is open."""
         self._locks: dict[RaftGroupId, asyncio.Lock] = {}
-        self._reopener = Reopener(
-            replicas=self.replicas,
-            lock_of=self.lock_of,
-            reopen=self._reopen,
-            retry_s=self._config.disk_full_retry_s,
-        )
-        self.incarnation = rng.getrandbits(64)
+        self._work: Worklists[Replica] = Worklists()
+        self._repairs: Repairs | None = None
+        self._has_spare_handles = True
+        self._closed = False
+
+        self._create_peer_monitors(clock)
+        self._create_storage(clock, keys, read_executor or executor)
+        flushes = self._create_journal(clock, hard_state_executor or executor)
+        self._create_recovery(clock)
+        self._opener = self._create_opener(flushes, hard_state_executor)
+        self._pipeline = self._create_pipeline(clock, transport)
+
+    def _create_peer_monitors(self, clock: Clock) -> None:
+        """Create the parts that exchange heartbeats, clocks and disk delays with other nodes."""
+        self.incarnation = self._rng.getrandbits(64)
         """Differs between two runs of a node, and between nodes."""
         self.idleness = Idleness()
         """It ends when a quiesced group gets work."""
-        work: Worklists[Replica] = Worklists()
         self._quiescer = Quiescer(
-            node_id=node_id,
+            node_id=self.node_id,
             incarnation=self.incarnation,
             replicas=self.replicas,
             config=self._config,
             clock=clock,
-            send=transport.send,
+            send=self._send,
             idleness=self.idleness,
-            work=work,
+            work=self._work,
         )
         self.readiness = self._quiescer.readiness
         self._clocks = ClockExchange(
-            node_id=node_id,
+            node_id=self.node_id,
             clock=clock,
             interval_s=self._config.clock_interval_s,
             tolerance_s=self._config.clock_tolerance_s,
             first_interval_s=self._config.raft.heartbeat_s,
             neighbours=self._quiescer.neighbours,
-            send=transport.send,
+            send=self._send,
         )
         self.clock = self._clocks.clock
         """The clock for the timestamps of batches, and for every comparison with times of other
         nodes. It is this node's clock, corrected if a majority of the nodes contradicts it."""
+        probe = partial(write_something, self.disk, self._reserve_path)
         self.disk_monitor = DiskLatencyMonitor(
-            directory=directory,
+            directory=self._directory,
             normal_s=self._config.raft.heartbeat_s,
             clock=clock,
             neighbours=self._quiescer.neighbours,
-            send=transport.send,
-            # It writes to the file that only reserves space.
-            probe=lambda: executor.run(partial(write_something, disk, f"{directory}.reserve")),
+            send=self._send,
+            probe=lambda: self.executor.run(probe),
             idleness=self.idleness,
         )
+
+    def _create_storage(
+        self, clock: Clock, keys: "KeyRing | None", read_executor: Executor
+    ) -> None:
+        """Create the parts that hold the batches of all groups, in memory and on disk."""
+        config, directory = self._config, self._directory
+        self._batch_memory = BatchMemory(self.budgets, self._unflushed_bytes, clock.monotonic_s)
+        self.is_crowded = self._batch_memory.is_crowded
+        self.is_read_only = config.is_read_only
+        self._files = GroupFiles(
+            self.disk, directory, clock, self.node_id, keys, config.journal, self.budgets.tail_bytes
+        )
+        self.only_copy_advice = only_copy_advice(directory, keys)
+        self.reads = DiskReads(read_executor)
         self.space = SpaceMonitor(
-            disk=disk,
-            path=f"{directory}.reserve",
-            reserve_bytes=self._config.reserve_bytes,
-            grows=self._config.is_alone,
-            retry_s=self._config.disk_full_retry_s,
+            disk=self.disk,
+            path=self._reserve_path,
+            reserve_bytes=config.reserve_bytes,
+            grows=config.is_alone,
+            retry_s=config.disk_full_retry_s,
             clock=clock,
-            executor=executor,
+            executor=self.executor,
             replicas=self.replicas,
-            send=transport.send,
-            reopen=lambda group: self._reopener.begin(self.replicas[group], _nothing),
+            send=self._send,
+            reopen=lambda group: self.reopen(self.replicas[group], _nothing),
         )
         """Handles a full disk."""
+        self.commits = CommitPublisher(self.disk, directory, self.executor)
+        """Tells the programs that read the files how far they are committed, once it is started."""
+
+    def _create_journal(self, clock: Clock, flush_executor: Executor) -> FlushRunner:
+        """Returns the runner of its flushes, which also runs those of the replicas."""
         self.flush_place = FlushPlace(self._config.loop_flush_s)
-        flush_executor = hard_state_executor or executor
         threads = None
         # Without a network, no other node could take over from a disk that hangs.
         if not self._config.is_alone and isinstance(flush_executor, FlushThreads):
@@ -204,45 +230,59 @@ class GroupHost:
         self.journal = Journal(
             files=self._files.journal,
             clock=clock,
-            executor=executor,
+            executor=self.executor,
             flush_executor=flush_executor,
             flushes=flushes,
-            work=work,
+            work=self._work,
             reserve=self.space.reserve,
             write_back=self.complete_files,
         )
         """Makes the small appends of all groups durable together."""
-        pacer = CatchUpPacer(self._config.catch_up_bytes_s, clock.monotonic_s)
-        self._pacer, self._rng, self._send = pacer, rng, transport.send
-        self._repairs: Repairs | None = None
-        self.may_be_compacted: Callable[[RaftGroupId], bool] = lambda group: True
-        """The owner sets it if it knows better. Lost segments of such a log cost a resync."""
-        self.log_contents: Callable[[], Contents | None] = lambda: None
-        """The owner sets it if its groups are partitions."""
+        return flushes
+
+    def _create_recovery(self, clock: Clock) -> None:
+        """Create the parts that find lost files, and make replicas complete again."""
+        self._pacer = CatchUpPacer(self._config.catch_up_bytes_s, clock.monotonic_s)
+        self._reopener = Reopener(
+            replicas=self.replicas,
+            lock_of=self.lock_of,
+            reopen=self._reopen,
+            retry_s=self._config.disk_full_retry_s,
+        )
         self.clean_points = CleanPoints(
-            node_id=node_id,
-            rng=rng,
-            send=transport.send,
+            node_id=self.node_id,
+            rng=self._rng,
+            send=self._send,
             remove=self.remove_replica,
             journal=self.journal,
         )
-        self.commits = CommitPublisher(disk, directory, executor)
-        """Tells the programs that read the files how far they are committed, once it is started."""
-        self._opener = Opener(
-            node_id=node_id,
+        self.file_watch = FileWatch(
+            replicas=self.replicas,
             files=self._files,
-            disk=disk,
+            journal=self.journal,
+            executor=self.executor,
+            idleness=self.idleness,
+            on_damage=self.report_damage,
+            on_healed=self.count_corruption,
+        )
+        """Finds deleted files that no read or write has missed yet, once the owner starts it."""
+
+    def _create_opener(self, flushes: FlushRunner, hard_state_executor: Executor | None) -> Opener:
+        return Opener(
+            node_id=self.node_id,
+            files=self._files,
+            disk=self.disk,
             clock=self.clock,
-            executor=executor,
-            send=transport.send,
-            rng=rng,
+            executor=self.executor,
+            send=self._send,
+            rng=self._rng,
             config=self._config,
-            pacer=pacer,
+            pacer=self._pacer,
             reads=self.reads,
             mender_of=lambda group: self.repairs.mender_of(group),
             is_impaired=lambda group: bool(self._repairs and self._repairs.is_impaired(group)),
             flushes=flushes,
-            work=work,
+            work=self._work,
             journal=self.journal,
             timers=self._quiescer,
             disk_monitor=self.disk_monitor,
@@ -256,28 +296,25 @@ class GroupHost:
             set_aside=self._set_aside,
             install=self._install,
         )
-        self.file_watch = FileWatch(
-            replicas=self.replicas,
-            files=self._files,
-            journal=self.journal,
-            executor=executor,
-            idleness=self.idleness,
-            on_damage=self.report_damage,
-            on_healed=self.count_corruption,
-        )
-        """Finds deleted files that no read or write has missed yet, once the owner starts it."""
-        self._pipeline = Pipeline(
-            work=work,
+
+    def _create_pipeline(self, clock: Clock, transport: PeerTransport) -> Pipeline:
+        return Pipeline(
+            work=self._work,
             replicas=self.replicas,
             transport=transport,
             clock=clock,
             journal=self.journal,
             notices=self._quiescer.notices,
             publisher=self.commits,
-            commit_timer=CommitTimer(pacer),
+            commit_timer=CommitTimer(self._pacer),
             receive_other=self._receive,
             memory=self._batch_memory,
         )
+
+    @property
+    def _reserve_path(self) -> str:
+        """The file that only reserves space. So the probe of the disk can write to it too."""
+        return f"{self._directory}.reserve"
 
     def _unflushed_bytes(self) -> int:
         # A fenced replica never flushes, and must not stop the others.
@@ -402,7 +439,7 @@ class GroupHost:
     def close_idle_files(self) -> None:
         """If file descriptors become scarce, close the files that are open only for later reads.
         Connections and new partitions need the descriptors."""
-        had_spare, has_spare = self._has_spare_handles, self._disk.has_spare_handles()
+        had_spare, has_spare = self._has_spare_handles, self.disk.has_spare_handles()
         self._has_spare_handles = has_spare
         # Readers close later ones at once.
         if had_spare and not has_spare:
@@ -411,7 +448,7 @@ class GroupHost:
 
     def disk_space(self) -> Space | None:
         """Of the file system with the groups. Blocks."""
-        return self._disk.space(self._directory)
+        return self.disk.space(self._directory)
 
     def path_of(self, group: RaftGroupId) -> str:
         return self._files.path_of(group)
@@ -428,7 +465,7 @@ class GroupHost:
         config = self._specs[replica.group].log_config
         return Compactor(
             replica.log,
-            self._disk,
+            self.disk,
             self.path_of(replica.group),
             config.segment_bytes,
             settings,
@@ -527,7 +564,7 @@ class GroupHost:
             exchange = Exchange(
                 node_id=self.node_id,
                 replicas=self.replicas,
-                disk=self._disk,
+                disk=self.disk,
                 reads=self.reads,
                 pacer=self._pacer,
                 rng=self._rng,
@@ -537,12 +574,12 @@ class GroupHost:
                 Surroundings(
                     host=self,
                     replicas=self.replicas,
-                    disk=self._disk,
+                    disk=self.disk,
                     clock=self.clock,
                     executor=self.executor,
                     reads=self.reads,
                     exchange=exchange,
-                    contents=self.log_contents(),
+                    contents=self._contents(),
                 )
             )
         return self._repairs
@@ -594,6 +631,11 @@ class GroupHost:
         _log.warning("state_snapshot_replaced", group=group, error=str(damage))
         await replica.trimmer.save_state()
         return damage
+
+    def may_be_compacted(self, group: RaftGroupId) -> bool:
+        """Lost segments of such a log cost a resync."""
+        contents = self._contents()
+        return contents is None or contents.may_be_compacted(group)
 
     def count_corruption(self) -> None:
         self.counts.corruptions += 1
@@ -702,7 +744,7 @@ class GroupHost:
 
     async def _discard_derived(self, group: RaftGroupId) -> None:
         """The next log may have fewer records in the same batches, after compaction or a loss."""
-        contents = self.log_contents()
+        contents = self._contents()
         if contents is not None and group != METADATA_GROUP:
             try:
                 await contents.discard_derived(group)
@@ -742,9 +784,9 @@ class GroupHost:
         """A partition is opened with its present members, but the metadata with its first ones."""
         if spec.members.voting != (self.node_id,):
             return False
-        if group != METADATA_GROUP or self.metadata_has_grown is None:
+        if group != METADATA_GROUP or self.is_alone:
             return True
-        return not await self.executor.run(self.metadata_has_grown)
+        return not await self.executor.run(self._metadata_has_grown)
 
     def with_advice(self, error: Corrupt) -> Corrupt:
         """``error`` of an only copy, with the command that repairs it."""
@@ -879,7 +921,7 @@ class GroupHost:
     def _takeover(self, group: RaftGroupId, generation: Generation) -> "Takeover":
         from quorumlog.replication.catch_up.takeover import Takeover
 
-        return Takeover(self._files, self._disk, self.clock, self.node_id, group, generation)
+        return Takeover(self._files, self.disk, self.clock, self.node_id, group, generation)
 
     async def is_replica_removed(self, group: RaftGroupId) -> bool:
         """Whether only term and vote of ``group`` are on disk. The group must not be open.

@@ -18,7 +18,6 @@ class Host(Protocol):
 
     node_id: NodeId
     only_copy_advice: str
-    may_be_compacted: Callable[[RaftGroupId], bool]
 
     @property
     def election_timeout_s(self) -> float: ...
@@ -36,11 +35,15 @@ class Host(Protocol):
 
     def restore_or_resync(self, replica: Replica, error: Corrupt) -> None: ...
 
+    def may_be_compacted(self, group: RaftGroupId) -> bool: ...
+
     def count_corruption(self) -> None: ...
 
 
 class Contents(Protocol):
     """What the owner of the state machines knows of the contents of the logs."""
+
+    def may_be_compacted(self, group: RaftGroupId) -> bool: ...
 
     async def other_copy(self, replica: Replica, index: int) -> Iterable[Batch]:
         """Committed batches from ``index`` on that are kept outside the replicas.

@@ -39,7 +39,7 @@ from quorumlog.log.log import LogConfig
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level, is_older_peer, older_peer_text
-from quorumlog.protocol.topic_config import DELETE, TopicConfig
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.outdated import OutdatedReplica
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, LeaderChanged, Unquiesced
@@ -280,15 +280,9 @@ class Controller:
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
-        self._host.log_contents = self._log_contents
-        self._host.may_be_compacted = self._may_be_compacted
 
-    def _may_be_compacted(self, group: RaftGroupId) -> bool:
-        if self.metadata.group(group) is None:
-            return group != METADATA_GROUP
-        return self.metadata.topic_of(group).config.cleanup != DELETE
-
-    def _log_contents(self) -> "PartitionContents":
+    def log_contents(self) -> "PartitionContents":
+        """What the repairs of the host need to know of partitions."""
         from quorumlog.server.control.partition_contents import (
             PartitionContents,  # only for repairs
         )

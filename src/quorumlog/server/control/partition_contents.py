@@ -1,18 +1,19 @@
 """What the repair of a replica needs to know of partitions: their other copy in the bucket, their
-key indexes, and their names."""
+key indexes, their cleanup and their names."""
 
 from collections.abc import Iterable
 
 from quorumlog._base.quoting import command_line
 from quorumlog.errors import ConfigError, NotLeader, OffsetOutOfRange, StorageError
 from quorumlog.log.format.batch import Batch
+from quorumlog.protocol.topic_config import DELETE
 from quorumlog.replication.replica import Replica
 from quorumlog.server.control.key_indexes import KeyIndexReconciler
 from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.partition.bucket.reader import BucketReader
 from quorumlog.server.partition.machine import PartitionMachine
 from quorumlog.server.partition.uploaded import UploadedRecords
-from quorumlog.types import RaftGroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
 class PartitionContents:
@@ -24,6 +25,11 @@ class PartitionContents:
         self._metadata = metadata
         self._reader = reader
         self._indexes = indexes
+
+    def may_be_compacted(self, group: RaftGroupId) -> bool:
+        if self._metadata.group(group) is None:
+            return group != METADATA_GROUP
+        return self._metadata.topic_of(group).config.cleanup != DELETE
 
     async def other_copy(self, replica: Replica, index: int) -> Iterable[Batch]:
         machine = replica.state_machine

@@ -50,6 +50,7 @@ from quorumlog.types import NodeId, RaftGroupId
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.protocol._pb.quorumlog_pb2 import ScrubRequest, ScrubResponse
+    from quorumlog.replication.repair.surroundings import Contents
     from quorumlog.server.node.scrub_calls import ScrubCalls
 
 _log = get_logger(__name__)
@@ -186,12 +187,12 @@ class NodeCore:
             read_executor=resources.executors.reads,
             keys=config.log.keys,
             budgets=config.budgets,
+            contents=self._log_contents,
+            metadata_has_grown=partial(
+                _has_grown, resources.disk, directory, config.log.keys, node_id
+            ),
         )
         stack.push_async_callback(self.host.close)
-        if not self.host.is_alone:
-            self.host.metadata_has_grown = partial(
-                _has_grown, resources.disk, directory, config.log.keys, node_id
-            )
         self.controller = Controller(
             node_id=node_id,
             host=self.host,
@@ -214,6 +215,10 @@ class NodeCore:
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(self.host, self.controller)
         self._relay = LeaderRelay(self.broker, calls)
+
+    def _log_contents(self) -> "Contents":
+        """The host asks this, and is made before the controller that knows the partitions."""
+        return self.controller.log_contents()
 
     async def _groups_behind(
         self, offsets: Mapping[RaftGroupId, int]
