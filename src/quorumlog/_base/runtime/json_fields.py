@@ -1,9 +1,34 @@
-"""The rules for fields of JSON objects that Arrow and the CSV export share. Needs no pyarrow."""
+"""JSON with exact numbers, as Arrow, imports and exports share it. Needs no pyarrow."""
 
+import json
 import reprlib
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any
+
+
+class Number(str):
+    """A number of JSON, with the digits that it was written with. A float would round it."""
+
+    __slots__ = ()
+
+
+def json_text(value: Any) -> str:
+    """Write a decoded value as JSON without spaces. Raises RecursionError.
+
+    ``json.dumps`` would write each :class:`Number` as a string.
+    """
+    kind = type(value)
+    if kind is str:
+        return json.encoder.encode_basestring(value)
+    if kind is dict:
+        pairs = [f"{json_text(name)}:{json_text(each)}" for name, each in value.items()]
+        return "{" + ",".join(pairs) + "}"
+    if kind is list:
+        return "[" + ",".join([json_text(each) for each in value]) + "]"
+    if kind is int or kind is Number:
+        return str(value)
+    return json.dumps(value)
 
 
 def object_of(members: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -5,8 +5,7 @@ seconds. pyarrow's own conversions are not used, because they round numbers, cut
 and ignore time zones.
 
 ``json_arrays.py`` gets one function for each column from :func:`converter_of`, and applies it to
-the values. ``kind`` is always the type of Arrow. A ``Number`` is a number of JSON that was kept
-as its text, so that no digit is lost before the type is known.
+the values. ``kind`` is always the type of Arrow.
 """
 
 import base64
@@ -21,8 +20,9 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
+from quorumlog._base.runtime.json_fields import Number, json_text
 from quorumlog._shared.arrow.floats import to_float
-from quorumlog._shared.arrow.json_values import KIND_NAMES, Number, dump
+from quorumlog._shared.arrow.json_values import KIND_NAMES
 
 _SECONDS_PER_DAY: Final = 86_400
 _UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
@@ -111,7 +111,7 @@ def _nothing(kind: pa.DataType, value: Any) -> None:
 
 def _text(kind: pa.DataType, value: Any) -> str:
     """A text type takes every value: one that is no string becomes its JSON."""
-    return value if type(value) is str else dump(value)
+    return value if type(value) is str else json_text(value)
 
 
 def _boolean(kind: pa.DataType, value: Any) -> bool:

@@ -19,12 +19,12 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from quorumlog._base.runtime.json_fields import Number
 from quorumlog._shared.arrow.floats import MAX_EXACT_INTEGER, NOT_FINITE, float64_holds, to_float
 from quorumlog._shared.arrow.json_values import (
     ITEMS,
     KIND_NAMES,
     Misfit,
-    Number,
     Path,
     misfit_of_field,
 )

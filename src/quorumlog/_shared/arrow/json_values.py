@@ -8,7 +8,7 @@ float would round a number, so :func:`parse` keeps it as text until its column h
 import json
 from typing import Any, Final
 
-from quorumlog._base.runtime.json_fields import object_of
+from quorumlog._base.runtime.json_fields import Number, object_of
 from quorumlog._base.text import NotText, text_of
 
 Path = tuple[str, ...]
@@ -49,11 +49,6 @@ def misfit_of_value(problem: str) -> Misfit:
     return Misfit(problem, "Without `json` and `schema`, values are read as bytes")
 
 
-class Number(str):
-    """A number with a fraction or an exponent, as it is written. NaN and infinity are such numbers
-    too, because Python writes them into JSON."""
-
-
 KIND_NAMES: Final[dict[type, str]] = {
     type(None): "null",
     bool: "a boolean",
@@ -66,7 +61,7 @@ KIND_NAMES: Final[dict[type, str]] = {
 """What errors call each type that :func:`parse` returns."""
 
 
-# `object_of` raises ValueError if an object has a name twice.
+# A `Number` has a fraction or an exponent, or is NaN or infinity, which Python writes into JSON.
 _DECODER: Final = json.JSONDecoder(
     object_pairs_hook=object_of, parse_float=Number, parse_constant=Number
 )
@@ -88,18 +83,3 @@ def load(value: bytes) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise misfit_of_value(f"it is {KIND_NAMES[type(document)]}, not a JSON object")
     return document
-
-
-def dump(value: Any) -> str:
-    """Write a result of :func:`parse` as JSON text. Raises RecursionError."""
-    kind = type(value)
-    if kind is str:
-        return json.encoder.encode_basestring(value)
-    if kind is dict:
-        pairs = [f"{dump(name)}:{dump(each)}" for name, each in value.items()]
-        return "{" + ",".join(pairs) + "}"
-    if kind is list:
-        return "[" + ",".join([dump(each) for each in value]) + "]"
-    if kind is int or kind is Number:
-        return str(value)
-    return json.dumps(value)

@@ -3,9 +3,7 @@
 ``--key-field user.id`` names the field ``id`` inside the field ``user``, as in DuckDB. The name of
 a field may itself have dots, at any depth.
 
-The readers of these two formats use this for ``quorumlog produce``. In all functions, ``place`` is
-what an error message calls the row or the field. A ``Number`` is a str with the digits of a JSON
-number as they were written.
+In all functions, ``place`` is what an error message calls the row or the field.
 """
 
 import re
@@ -13,9 +11,10 @@ from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.json_fields import Number
 from quorumlog._base.scalars import event_time_in_ms, known_ms
 from quorumlog.cli.files.repeated_hours import RepeatedHours, TimeCell
-from quorumlog.cli.files.rows import Notify, Number, ReadOptions, key_of_number, no_field, shown
+from quorumlog.cli.files.rows import Notify, ReadOptions, key_of_number, no_field, shown
 from quorumlog.cli.files.times import RepeatedTime, parse_time
 from quorumlog.errors import InvalidArgument
 

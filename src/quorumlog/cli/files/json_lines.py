@@ -5,10 +5,6 @@ These are two formats of ``quorumlog produce --input``:
 - ``jsonl``: each line is any object, and becomes the value of a record. Options name the
   fields that give its key and its event time.
 - ``json``: each line describes a whole record, such as ``{"key": "a", "value": "b"}``.
-
-Both readers yield *blocks*, each with the records of some consecutive lines. A line that cannot
-be imported does not end the reading. It becomes a *bad row* of its block, and the caller decides
-what follows.
 """
 
 import base64
@@ -18,11 +14,12 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from quorumlog._base.runtime.json_fields import Number
 from quorumlog._base.scalars import known_ms
 from quorumlog._base.text import BYTE_ORDER_MARK, has_bad_bytes
 from quorumlog.cli.files.fields import EventTimes, key_of, text_at
 from quorumlog.cli.files.repeated_hours import TimeCell
-from quorumlog.cli.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
+from quorumlog.cli.files.rows import BadRow, Block, Notify, ReadOptions, shown
 from quorumlog.cli.files.source import Source
 from quorumlog.cli.files.text import head_text, is_cut_off, not_text, text_lines
 from quorumlog.cli.files.times import RepeatedTime

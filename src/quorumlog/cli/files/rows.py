@@ -23,12 +23,6 @@ json_string: Final[Callable[[str], str]] = json.encoder.encode_basestring
 _SHOWN_NAMES: Final = 30
 
 
-class Number(str):
-    """A number of JSON with the digits that it was written with."""
-
-    __slots__ = ()
-
-
 @dataclass(frozen=True, slots=True)
 class ReadOptions:
     """The options of ``quorumlog produce`` that say how to read. None: not given."""
@@ -71,6 +65,14 @@ class BadRow(NamedTuple):
     reason: str
     text: str
     is_cut_off: bool = False
+
+    def encoded(self) -> bytes:
+        """Return the row with a line end, in UTF-8 except for bytes that were not text."""
+        text = self.text if self.text.endswith(("\n", "\r")) else self.text + "\n"
+        try:
+            return text.encode(errors="surrogateescape")
+        except UnicodeEncodeError:
+            return text.encode(errors="backslashreplace")
 
 
 class Excerpt(NamedTuple):

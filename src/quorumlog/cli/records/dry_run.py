@@ -3,9 +3,6 @@
 ``quorumlog produce`` has checked each file by then, and has made a ``Step`` of it: the file, and
 how many of its records an earlier import has appended. This prints the bad rows, the columns with
 their types, the first new records, and the totals. Nothing is written.
-
-An *import* appends the rows of files to a topic, and continues where an earlier import of the same
-file has stopped. A *bad row* is one that cannot become a record.
 """
 
 import json

@@ -2,11 +2,6 @@
 
 The checked records go to a temporary file, from which they are appended. So the file is parsed only
 once, and nothing that happens to it after the check can reach the topic.
-
-An *import* is ``quorumlog produce`` with a file, and :mod:`.import_run` calls this in the process
-of that command. Its *progress* is the number of imported records and their digest. The cluster
-stores it in the *history* (:mod:`.import_history`), in one transaction with the records, so that a
-repeated command continues. A *bad row* is one that cannot become a record.
 """
 
 import hashlib
@@ -18,7 +13,6 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 from quorumlog._base.scalars import known_ms
 from quorumlog.cli.files.importing import sample
 from quorumlog.cli.files.importing.parts import InputFile
-from quorumlog.cli.files.importing.rejects import bytes_of
 from quorumlog.cli.files.importing.spool import Spool
 from quorumlog.cli.files.rows import BadRow, Block, Excerpt, too_large
 from quorumlog.cli.records.read_ahead import ReadAhead
@@ -171,7 +165,7 @@ class CheckedFile:
         """Return the hash of the first ``count`` bad rows."""
         digest = hashlib.sha256()
         for _, row in zip(range(count), self.each_bad_row(), strict=False):
-            digest.update(bytes_of(row))
+            digest.update(row.encoded())
         return digest.hexdigest()
 
 

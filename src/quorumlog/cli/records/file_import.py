@@ -1,13 +1,9 @@
 """Appends checked files so that a repeated command continues.
 
-This is the last step of an import (``import_run.py``). The *progress* of a file is the number of
-its records that are imported, and a digest of them. Each transaction appends some records of one
-file, and stores that progress in a table. Both happen or neither does, so a command that is
-killed at any moment loses no record, and its repetition appends none twice.
-
-A ``Step`` is one file, with the number of its records that an earlier command has appended.
-It ``is_stored`` if an earlier command has finished this very file. The *history* is the table with
-the progress. Its leader *delivers* the records to the topic after the commit, as *parts*.
+This is the last step of an import (``import_run.py``). Each transaction appends some records of one
+file, and stores their progress in the history. Both happen or neither does, so a command that is
+killed at any moment loses no record, and its repetition appends none twice. The leader of the
+history's table delivers the records to the topic after the commit.
 """
 
 import hashlib

@@ -1,7 +1,5 @@
 """What the cluster remembers about the imports into a topic.
 
-An *import* appends the rows of one file to a topic, from the command line. It may take several
-commands: a later one continues an interrupted import, or appends what the file has gained.
 ``import_plan.py`` reads this history to find the records that the topic has already, and
 ``file_import.py`` updates it in the transactions that append the records.
 

@@ -1,12 +1,10 @@
 """Decides where the import of each checked file begins, or refuses to double its rows.
 
 ``import_run.py`` calls the planner after it has checked all files, and before it appends a record.
-The *history* of the topic has the number and the digest of the records of each earlier import.
 
-- An import is *partial* if the topic lacks rows of its file: it was interrupted, it has set bad
-  rows aside, or it has left a half-written last line. So a finished import can be partial too.
-  All other imports are *whole*.
-- A *part* is one of the files of a directory that is imported as one table.
+An import is *partial* if the topic lacks rows of its file: it was interrupted, it has set bad rows
+aside, or it has left a half-written last line. So a finished import can be partial too. All other
+imports are *whole*.
 
 A file with the path or the content of an imported file continues that import if it begins with
 exactly the imported records. Otherwise it is refused.

@@ -1,7 +1,4 @@
-"""The course of an import.
-
-An *import* appends the rows of a file to a topic, for ``quorumlog produce`` (``produce.py``). The
-cluster stores its *progress*, so a repeated command appends only the rows that the topic lacks.
+"""The course of an import. ``cli/files/README.md`` has its terms.
 
 1. Each file is read and checked, and its records are kept in a temporary file (``file_check.py``).
 2. The records are compared with the earlier imports into the topic (``import_plan.py``).
@@ -10,10 +7,6 @@ cluster stores its *progress*, so a repeated command appends only the rows that 
 
 Only step 4 changes the cluster, so an import that is refused leaves nothing there.
 ``--dry-run`` ends after step 2.
-
-A *bad row* is one that cannot become a record. To *set it aside* is to add it to the file of
-``--store-rejects``. The *history* has the stored progress of the earlier imports into the topic,
-and a ``Step`` says for one file how many of its records are skipped.
 """
 
 import sys

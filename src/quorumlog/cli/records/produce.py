@@ -1,7 +1,7 @@
 """``quorumlog produce``: appends the lines or rows of files as records.
 
 Plain lines, and JSON from a pipe, are appended as they come (``sending.py``). Everything else is an
-*import*, which checks all its files before it appends (``import_run.py``). Several files, and the
+import, which checks all its files before it appends (``import_run.py``). Several files, and the
 options ``--resume``, ``--dry-run`` and ``--store-rejects``, make an import of those two kinds too.
 
 Scripts rely on plain lines being appended at each run, so by default no progress is stored for

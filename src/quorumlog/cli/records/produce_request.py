@@ -1,8 +1,7 @@
 """The arguments of ``quorumlog produce``, and which of them go together.
 
-The command makes a :class:`Request`, and ``import_run.py`` runs the *import*: it reads files, and
-appends their rows as records. An import *resumes* if it stores its progress in the cluster, so that
-a repeated command skips the records that were imported already.
+An import *resumes* if it stores its progress in the cluster, so that a repeated command skips the
+records that were imported already.
 """
 
 import os

@@ -1,8 +1,7 @@
 """Reads the records of a file or pipe in a thread, slightly ahead of their use.
 
 ``quorumlog produce`` checks and sends its input in an event loop, which a read must not block. The
-thread reads and parses *blocks*, which are consecutive rows of the input, while that loop works on
-the earlier ones.
+thread reads and parses blocks while that loop works on the earlier ones.
 """
 
 import asyncio

@@ -4,10 +4,8 @@ A new row can change the type of a CSV column, release 0.3 has left out rows of 
 releases up to 0.5 have kept the carriage returns of plain lines. The hash of the progress then
 differs, although the imported rows are still at the start of the file.
 
-An *import* is ``quorumlog produce`` with a file. Its *progress* is the number of records that it
-has appended, and their hash. A *reading* is one way to turn the rows into records.
-:mod:`.import_run` calls :func:`reinterpret` after it has checked the file, for each earlier import
-that the command may continue.
+A *reading* is one way to turn the rows into records. :mod:`.import_run` calls :func:`reinterpret`
+after it has checked the file, for each earlier import that the command may continue.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
 """Appends records with a producer, for a ``quorumlog produce`` that stores no progress.
 
-The records come in *blocks*, which are read ahead while earlier ones are sent. A ``Tally``
+The records come in blocks, which are read ahead while earlier ones are sent. A ``Tally``
 counts the records that are acknowledged. Without stored progress, that count is all that tells
 the user where to continue. So after a bad line or Ctrl-C, the command first waits for the
 records that it has queued (``Tally.settle``).

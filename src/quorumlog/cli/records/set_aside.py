@@ -1,19 +1,14 @@
 """``--store-rejects``: writes the bad rows of an import to a file, and says how to import them.
 
-An *import* is ``quorumlog produce`` with files. A *bad row* cannot become a record, although the
-rows after it can be read. ``import_run.py`` calls :func:`set_aside` after it has checked all files.
-
-A ``Step`` is what the command does with one file. Its ``old_bad_rows`` is the number of bad rows at
-the start of that file which an earlier command has set aside. An ``Excerpt`` has the header and the
-options with which some rows of a file give the same records in a file of their own.
+``import_run.py`` calls :func:`set_aside` after it has checked all files.
 """
 
-from collections.abc import Iterator, Sequence
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
 from quorumlog._base.quoting import command_line
-from quorumlog.cli.files.importing.rejects import RejectsFile
 from quorumlog.cli.files.rows import BadRow, Excerpt, Notify
 from quorumlog.cli.output import plural
 from quorumlog.cli.records.file_options import given_arguments
@@ -34,7 +29,7 @@ def set_aside(request: Request, format: str, steps: Sequence[Step], notify: Noti
     if request.store_rejects is None or not steps:
         return 0
     excerpt = _common_excerpt(steps)
-    rejects = RejectsFile(request.store_rejects, excerpt.header)
+    rejects = _RejectsFile(request.store_rejects, excerpt.header)
     if not rejects.exists:
         steps = [step._replace(old_bad_rows=0) for step in steps]
     count = sum(step.file.bad_rows - step.old_bad_rows for step in steps)
@@ -86,3 +81,53 @@ def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> 
     # Of two values of an option, the later one counts.
     options += [*given_arguments(format), *excerpt.options]
     return command_line("quorumlog produce {} {}", request.topic, path, options=options)
+
+
+class _RejectsFile:
+    """The file at ``path``. It is only appended to, because the user may have corrected rows in it.
+
+    Attributes:
+        exists: the file existed and was not empty when this object was created.
+    """
+
+    def __init__(self, path: str, header: str) -> None:
+        """``header`` is the text before the first row, such as the names of CSV columns, or empty.
+        Raises InvalidArgument if the file exists and begins with another header."""
+        self._path = path
+        self._header = header.encode()
+        self.exists = os.path.exists(path) and os.path.getsize(path) > 0
+        if self.exists:
+            with open(path, "rb") as file:
+                start = file.read(len(self._header))
+            if start.rstrip(b"\r\n") != self._header.rstrip(b"\r\n"):
+                raise InvalidArgument(
+                    f"{path} exists and has other columns: pass another name to --store-rejects"
+                )
+
+    def add(self, rows: Callable[[], Iterator[BadRow]]) -> None:
+        """Append ``rows()``, durably. Each call of ``rows`` must yield the same rows again, so that
+        they need not be in memory together.
+
+        A command that was killed after this step, and before it stored any progress, has left the
+        same rows at the end of the file. They are not written twice.
+        """
+        size_bytes = sum(len(row.encoded()) for row in rows())
+        if self.exists and self._ends_with(map(BadRow.encoded, rows()), size_bytes):
+            return
+        lacks_newline = self.exists and not self._ends_with([b"\n"], 1)
+        with open(self._path, "ab") as file:
+            if not self.exists:
+                file.write(self._header)
+            if lacks_newline:
+                file.write(b"\n")
+            file.writelines(map(BadRow.encoded, rows()))
+            file.flush()
+            if os.path.isfile(self._path):  # not /dev/null
+                os.fsync(file.fileno())
+
+    def _ends_with(self, pieces: Iterable[bytes], size_bytes: int) -> bool:
+        if os.path.getsize(self._path) < size_bytes:
+            return False
+        with open(self._path, "rb") as file:
+            file.seek(-size_bytes, os.SEEK_END)
+            return all(file.read(len(piece)) == piece for piece in pieces)

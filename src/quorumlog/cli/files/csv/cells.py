@@ -2,12 +2,6 @@
 
 Each line after the header becomes a part of a row or of a bad row. The exception is a line of
 white space in a file with several columns, which has no value that could be lost.
-
-``reader.py`` uses this for ``quorumlog produce``, and turns the cells into records. The *layout*
-has the encoding, the separator and the names of the columns. Its ``named_width`` counts the columns
-up to the last one with a name. A *bad row* cannot become a record, but the reading continues after
-it: the command later refuses the file, or sets the row aside. A row is *cut off* if the file ends
-before its line end, so a program may still be writing it.
 """
 
 import csv

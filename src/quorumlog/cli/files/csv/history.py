@@ -5,10 +5,8 @@ the whole file decides the type of a column. So a new row can change the records
 ``9.5`` has arrived, ``10`` becomes ``10.0``. The old records are found again by reading the file as
 if it ended before such a row.
 
-An *import* is a run of ``quorumlog produce`` that appends the rows of a file. If the hash does not
-match, ``cli/records/reinterpretation.py`` tries each reading of :func:`earlier_readings`, and takes
-the first one that has the hash. A *survey* is a pass that notes which kinds of cells each column
-has. Its *news lines* have the first cell of a kind, so only they can change a type.
+If the hash does not match, ``cli/records/reinterpretation.py`` tries each reading of
+:func:`earlier_readings`, and takes the first one that has the hash.
 """
 
 from collections.abc import Iterator, Sequence

@@ -6,10 +6,6 @@
 
 Both passes work on a block of rows at a time, column by column. Most cells repeat, and those take
 no step in Python: the first pass skips them with a set, and the second one looks them up.
-
-``files/formats.py`` calls :func:`read_csv` for ``quorumlog produce``. ``history.py`` uses the two
-passes to find the types that an earlier import of a shorter file has had. A *bad row* cannot become
-a record: the reader reports it and goes on. The *shape* of a cell is a class such as "integer".
 """
 
 from collections.abc import Callable, Iterator, Sequence

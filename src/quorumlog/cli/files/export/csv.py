@@ -3,11 +3,7 @@
 Text is always quoted, and numbers and booleans never are. So an empty cell is null, and ``""`` is
 empty text. Numbers keep the digits that they were written with.
 
-``quorumlog consume`` uses :class:`CsvOutput`, or with ``--fields`` :class:`CsvFieldsOutput`. It
-passes each page to ``add_page``. At the end it writes the result of ``rest``, or after an error
-that of ``failure_mark``. ``notify`` tells the user of a changed value, and drops repetitions.
-
-A *cell* is the text between two commas. A *tombstone* is a record without a value.
+``quorumlog consume`` uses :class:`CsvOutput`, or with ``--fields`` :class:`CsvFieldsOutput`.
 """
 
 import base64
@@ -18,12 +14,11 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from quorumlog._base.runtime.json_fields import column_names
+from quorumlog._base.runtime.json_fields import Number, column_names, json_text, object_of
 from quorumlog._base.scalars import MAX_TIME_MS, MIN_TIME_MS, datetime_of
 from quorumlog._base.text import BYTE_ORDER_MARK, NotText, text_of
-from quorumlog.cli.files.export.fields import json_text, note_renamed, parse_json, unfit_value
-from quorumlog.cli.files.export.output import Output, Write
-from quorumlog.cli.files.rows import Notify, Number
+from quorumlog.cli.files.export.output import Output, Write, note_renamed, unfit_value
+from quorumlog.cli.files.rows import Notify
 from quorumlog.types import given_time_ms
 
 if TYPE_CHECKING:
@@ -55,6 +50,9 @@ _FORMULA_START: Final = re.compile(
 """Matches the empty place before text that a spreadsheet would run as a formula. Any producer
 can write such text, so an apostrophe is put there."""
 _MILLISECONDS: Final = [f".{number:03}Z" for number in range(1000)]
+_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=object_of, parse_float=Number, parse_int=Number
+)
 _JSON_IS_EXACT: Final = "--output json keeps it"
 
 
@@ -85,7 +83,7 @@ class Cells:
         return "" if data is None else self._of_text(self._as_text(data))
 
     def of_json(self, value: Any) -> str:
-        """``value`` is a result of ``parse_json``. Arrays and objects become their JSON text."""
+        """``value`` is a result of ``_DECODER``. Arrays and objects become their JSON text."""
         if value is None:
             return ""
         if isinstance(value, (Number, bool)):
@@ -226,7 +224,7 @@ def _fields_of(value: bytes | None) -> dict[str, Any]:
     if value is None:
         return {}
     try:
-        fields = parse_json(text_of(value))
+        fields = _DECODER.decode(text_of(value))
     except (json.JSONDecodeError, NotText):
         fields = None
     if not isinstance(fields, dict):

@@ -9,11 +9,12 @@ for CSV and Parquet are in ``csv.py`` and ``parquet.py``.
 import base64
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from quorumlog.cli.files.rows import Notify
 from quorumlog.client.reports.documents import record_json
+from quorumlog.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.record_pages import PagePart
@@ -81,6 +82,21 @@ class LineOutput(Output):
         if self._format == "value" and data.count(b"\n") > len(values):
             self._notify("a value has several lines: --output json prints one for each record")
         self._write(data)
+
+
+def note_renamed(fields: Collection[str], columns: Sequence[str], notify: Notify) -> None:
+    """Name each field whose column has another name. The last ``columns`` are those of fields."""
+    fixed_count = len(columns) - len(fields)
+    for field, column in zip(fields, columns[fixed_count:], strict=True):
+        if field != column:
+            notify(f"the field {field!r} is in the column {column!r}, because its name is taken")
+
+
+def unfit_value(partition: int, offset: int, problem: str) -> InvalidArgument:
+    """Return the error for a value that has no row. ``problem`` ends with what to do."""
+    return InvalidArgument(
+        f"the value at offset {offset} of partition {partition} cannot be exported: {problem}"
+    )
 
 
 def _json_line(record: "ConsumedRecord") -> bytes:

@@ -19,8 +19,7 @@ from quorumlog._base.quoting import shell_word
 from quorumlog._shared.arrow.frames import Frames, Part, with_fields
 from quorumlog._shared.arrow.json_columns import JsonColumns, MisfitRow
 from quorumlog._shared.arrow.pandas_types import PandasTypes
-from quorumlog.cli.files.export.fields import note_renamed, unfit_value
-from quorumlog.cli.files.export.output import Output, Write
+from quorumlog.cli.files.export.output import Output, Write, note_renamed, unfit_value
 from quorumlog.cli.files.rows import Notify, shown
 from quorumlog.errors import InvalidArgument
 

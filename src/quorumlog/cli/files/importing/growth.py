@@ -10,10 +10,8 @@ imported. For any other one:
    command stores its progress.
 3. Otherwise it is *in doubt*, and the command refuses to append it.
 
-An *import* is ``quorumlog produce`` with a file, and a repeated one continues after the imported
-rows. The command creates a :class:`LastLine` before it reads the file, and passes all that it reads
-through ``without_half_row``. A *bad row* is one that cannot become a record, such as half of a JSON
-object.
+The command creates a :class:`LastLine` before it reads the file, and passes all that it reads
+through ``without_half_row``.
 """
 
 import json

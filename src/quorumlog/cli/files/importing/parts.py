@@ -7,8 +7,7 @@ of the files and put them into the names of subdirectories ("Hive partitions")::
     sales/year=2024/part-0.parquet
     sales/year=2024/.part-0.parquet.crc
 
-An *import* is a run of ``quorumlog produce`` on files, which calls :func:`input_files` first. A
-*part* is one file of such a directory. A *partition* here is a directory with a name such as
+A *part* is one file of such a directory. A *partition* here is a directory with a name such as
 ``year=2024``, and has nothing to do with the partitions of a topic.
 """
 

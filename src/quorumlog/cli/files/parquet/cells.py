@@ -15,6 +15,7 @@ at a time. Three descriptions of a field decide what that function does:
 import base64
 import json
 import math
+import uuid
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
@@ -365,5 +366,4 @@ def _base64_cell(data: bytes) -> str:
 
 
 def _uuid_cell(data: bytes) -> str:
-    digits = data.hex()
-    return f'"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"'
+    return f'"{uuid.UUID(bytes=data)}"'

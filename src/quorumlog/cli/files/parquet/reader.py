@@ -4,10 +4,8 @@
 JSON. This module adds the columns that are not stored as columns, takes the keys and the times, and
 tells the bad rows from the others.
 
-``quorumlog produce`` calls :func:`read_parquet` through ``files/formats.py``. A *cell* is one value
-as JSON text. The *added* columns are the index of pandas and those in the path of the file, as in
-``year=2024/``. A *bad row* cannot become a record, but the reading continues after it: the command
-later refuses the file, or sets the row aside. Rows are numbered from 1.
+The *added* columns are the index of pandas and those in the path of the file, as in
+``year=2024/``. Rows are numbered from 1.
 """
 
 import base64
@@ -19,6 +17,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from quorumlog._base.runtime.json_fields import Number
 from quorumlog._base.text import has_bad_bytes
 from quorumlog.cli.files.fields import EventTimes, first_step, key_of, not_scalar, text_at
 from quorumlog.cli.files.parquet.batches import Batch, ParquetFile
@@ -28,7 +27,6 @@ from quorumlog.cli.files.rows import (
     BadRow,
     Block,
     Notify,
-    Number,
     ReadOptions,
     check_fields,
     json_objects,
