@@ -13,9 +13,6 @@ the oldest records first. So if the versions of the pages are consecutive, they 
 the key had at the first page. Otherwise the cursor *holds* the page, and asks for a record before
 the gap. If that is gone, a deletion has overtaken the reader. If not, a repair has lost the missing
 ones.
-
-A node before release 0.8 does not name the newest record. The cursor then holds the first page,
-asks for the newest record, and checks that the first one is still there.
 """
 
 from collections.abc import Sequence
@@ -32,9 +29,6 @@ SHORT_PAGE_RECORDS: Final = 32
 process, where a further page costs no round trip."""
 _MAX_GROWTH: Final = 4
 """Pages grow in steps, because the next records may be far larger."""
-_END_ATTEMPTS: Final = 3
-"""A writer that truncates after each append could keep the cursor from ever learning the end. It
-then reads without one, and checks each page."""
 
 
 class KeyRead(NamedTuple):
@@ -59,7 +53,7 @@ class RecordPage:
     Attributes:
         has_more: there may be more records after these.
         end_offset: the offset after the newest record of the key. 0: not known. It is set for a
-            forward read with ``has_more``, except by nodes before release 0.8.
+            forward read with ``has_more``.
     """
 
     records: Sequence[EncodedRecord]
@@ -94,7 +88,7 @@ class KeyCursor:
         next: the read whose result :meth:`take` needs. None: there are no more records.
     """
 
-    __slots__ = ("_end_attempts", "_end_offset", "_held", "_is_whole", "_last", "next")
+    __slots__ = ("_end_offset", "_held", "_is_whole", "_last", "next")
 
     def __init__(
         self,
@@ -118,7 +112,6 @@ class KeyCursor:
         self.next: KeyRead | None = KeyRead(key, version, reverse, first_count, min_offset)
         self._is_whole = is_whole and not reverse
         self._end_offset = 0
-        self._end_attempts = _END_ATTEMPTS
         self._last: EncodedRecord | None = None
         self._held: _Held | None = None
 
@@ -134,7 +127,7 @@ class KeyCursor:
         if read is None:
             return ()
         if self._held is not None:
-            return self._release(self._held, read, page)
+            return self._release(self._held, page)
         if not self._is_whole:
             return self._advance(read, page)
         witness = self._last
@@ -142,11 +135,6 @@ class KeyCursor:
             if not page.records:
                 return self._advance(read, page)
             witness, self._end_offset = page.records[0], page.end_offset
-            if page.has_more and not page.end_offset and self._end_attempts:
-                self._end_attempts -= 1
-                self._held = _Held(read, page, witness)
-                self.next = KeyRead(read.key, MAX_VERSION, reverse=True, max_records=1)
-                return ()
         if is_consecutive(page.records) and (self._last is None or self._follows(read, page)):
             return self._advance(read, page)
         self._held = _Held(read, page, witness)
@@ -160,13 +148,9 @@ class KeyCursor:
         first = page.records[0]
         return _version_of(first) == read.version and _offset_of(first) < self._end_offset
 
-    def _release(self, held: _Held, read: KeyRead, answer: RecordPage) -> Sequence[EncodedRecord]:
+    def _release(self, held: _Held, answer: RecordPage) -> Sequence[EncodedRecord]:
         """Continue with the ``answer`` to a question about the held page."""
         offset = _offset_of(answer.records[0]) if answer.records else -1
-        if read.reverse:
-            self._end_offset = offset + 1
-            self.next = held.probe()
-            return ()
         self._held = None
         if offset == _offset_of(held.witness):
             return self._advance(held.read, held.page)

@@ -1238,8 +1238,8 @@ class ProtocolError(QuorumlogError):
 
 
 class NodeTooOld(ProtocolError):
-    """A node lacks a call or an option that the request needs, and has not carried it out. The
-    message names the node and what it lacks. Upgrade the nodes, or omit the option."""
+    """A node runs a release before 0.8, or lacks a call or an option that the request needs. It has
+    not carried the request out. The message names the node. Upgrade it, or omit the option."""
 
     reason = "NODE_TOO_OLD"
 

@@ -69,10 +69,8 @@ def test_a_partition_that_is_left_fails_the_command_but_not_the_others(cluster):
 @pytest.mark.parametrize(
     ("fields", "note"),
     [
-        ({"records_loss": True}, "have read lost events stop with an error"),
-        ({}, "may not notice that they have read lost events"),
+        ({}, "have read lost events stop with an error"),
         ({}, "do not write their lost outputs again"),
-        ({"reuses_offsets": True}, "remove that setting first"),
         ({"removed_retention_records": 9}, "is removed .* topic alter t --retention-records 9`"),
         ({"is_table": True}, "transactions of t .* writes them twice"),
         ({"is_table": True, "topic": f"{GROUP_TABLE}g"}, "group g .* outputs are written twice"),

@@ -11,8 +11,6 @@ from quorumlog.protocol.names import GROUP_TABLE
 from sim.machines import address_of
 from sim.process import Process
 from support.coordinators import new_client, on_nodes
-from support.hooked_cluster import HookedCluster, client_of
-from support.virtual_time import simulated
 
 
 def connect(cluster, node):
@@ -94,24 +92,6 @@ async def test_most_nodes_confirm_nothing_without_most_voters(cluster, client):
         with pytest.raises(Unavailable, match="majority of the metadata's voters"):
             await other.offset("new", 0, "latest")
         await other.consumer("led", group="g").open()  # which needs no absence
-
-
-@simulated
-async def test_among_nodes_that_ignore_the_hint_a_majority_decides():
-    cluster = HookedCluster()
-    cluster.intercept("GetMetadata", before=lambda _, it: it.ClearField("min_partitions"))
-    cluster.add_topic("t")
-    for address in cluster.addresses[1:]:
-        cluster.fall_behind(address)
-    async with client_of(cluster) as client:
-        await client._routes._ask("node2:7400", [])
-        assert await client.offset("t", 0, "latest") == 0
-        cluster.kill("node2:7400")
-        with pytest.raises(UnknownTopic):
-            await client.describe_topic("missing")
-        cluster.kill("node3:7400")
-        with pytest.raises(Unavailable):
-            await client.describe_topic("missing")
 
 
 @on_nodes(3)

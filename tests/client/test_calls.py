@@ -258,21 +258,6 @@ async def test_cluster_status_asks_other_nodes_if_the_first_has_no_majority() ->
         assert (found.node_id, found.has_majority) == ("node1", False)
 
 
-@simulated
-async def test_removed_nodes_do_not_count_for_the_majority_that_lacks_a_topic() -> None:
-    cluster = HookedCluster()
-
-    def metadata(address: str, answer: pb.Metadata) -> None:
-        answer.ClearField("is_current")  # as before release 0.7
-        for number in (4, 5, 6):
-            answer.nodes.add(id=f"node{number}", address=f"node{number}:7400", standing="removed")
-
-    cluster.intercept("GetMetadata", after=metadata)
-    async with AsyncClient("node1:7400", connector=cluster) as client:
-        with pytest.raises(UnknownTopic):
-            await client.offset("missing", 0, "latest")
-
-
 @on_nodes(1)
 async def test_the_error_of_a_silent_node_names_the_time_limit_of_the_call(cluster, client):
     await client.table("config").put("key", b"")

@@ -9,7 +9,7 @@ import quorumlog
 from examples.local_cluster import free_address
 from quorumlog.cli.main import run
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import PermissionDenied, Unavailable, UnknownTopic, WrongCluster
+from quorumlog.errors import Unavailable, UnknownTopic, WrongCluster
 from quorumlog.server.node.node import Node
 from support.brokers import CLUSTER_ID
 from support.hooked_cluster import HookedCluster, client_of
@@ -128,20 +128,6 @@ async def test_the_leftovers_of_a_restored_cluster_count_only_with_a_majority():
         pose_as_another(cluster, C, restored=True, old_has_leader=False)
         await client.list_topics()
         assert called(cluster, "ListTopics") == [C]
-
-
-@simulated
-async def test_nodes_of_earlier_releases_are_asked_for_all_topics():
-    def refuse_the_empty_name(address, request):
-        if request.topics == [""]:
-            raise PermissionDenied("no rule allows it")
-
-    cluster = HookedCluster()
-    cluster.intercept("GetMetadata", before=refuse_the_empty_name)
-    pose_as_another(cluster, A)
-    async with client_of(cluster) as client:
-        with pytest.raises(WrongCluster):
-            await client.list_topics()
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from examples.local_cluster import NodeProcess, free_address
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client, follow
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_1, source_of
+from upgrade.release import RELEASE_0_1, accepting_older_nodes, source_of
 
 _NODES = 3
 
@@ -39,6 +39,7 @@ def make_node(
 
 
 @pytest.mark.slow
+@accepting_older_nodes()
 def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
     tmp_path: Path, places: list[tuple[str, str]]
 ) -> None:
@@ -51,6 +52,9 @@ def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
         wait_all_serving(nodes)
         with Client(*(listen for listen, _ in places)) as client:
             client.create_topic("t", partitions=1, replicas=3)
+            for listen, _ in places:
+                with Client(listen) as of_one:
+                    wait_for("the topic", of_one.list_topics)
             with client.producer("t") as producer:
                 producer.send(b"before")
                 assert nodes[0].terminate() == 0

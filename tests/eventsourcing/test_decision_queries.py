@@ -1,4 +1,4 @@
-"""How the recorder of tagged events uses the queries of its log, and what it does without them."""
+"""How the recorder of tagged events uses the queries of its log."""
 
 from collections import Counter
 from contextlib import suppress
@@ -11,7 +11,6 @@ from eventsourcing.dcb.popo import InMemoryDCBRecorder
 from eventsourcing.persistence import IntegrityError, OperationalError
 
 import quorumlog
-from quorumlog.errors import NodeTooOld, PermissionDenied
 from quorumlog.eventsourcing import QuorumlogDCBRecorder
 from quorumlog.log.key_index import query_read
 from quorumlog.log.key_index.queries import MAX_ITEMS, MAX_TERM_BYTES
@@ -19,16 +18,14 @@ from quorumlog.types import RecordData
 
 
 class WatchedLog:
-    """Counts the calls of a log, and runs ``before_append``. An old one refuses queries."""
+    """Counts the calls of a log, and runs ``before_append``."""
 
     def __init__(self, log):
-        self.log, self.calls, self.is_old = log, Counter(), False
+        self.log, self.calls = log, Counter()
         self.before_append = lambda: None
 
     def __getattr__(self, name):
         self.calls[name] += 1
-        if name == "_read_query" and self.is_old:
-            raise NodeTooOld("no queries")
         return getattr(self.log, name)
 
     def _read_page(self, read):
@@ -37,8 +34,6 @@ class WatchedLog:
 
     def _append_events(self, records, conditions, unless=None):
         self.calls["_append_events"] += 1
-        if unless is not None and self.is_old:
-            raise NodeTooOld("no queries")
         self.before_append()
         return self.log._append_events(records, conditions, unless)
 
@@ -62,11 +57,6 @@ def recorder(watched):
 @pytest.fixture
 def other(log):
     return QuorumlogDCBRecorder(log)
-
-
-@pytest.fixture(params=["new log", "old log"])
-def any_age(request, watched):
-    watched.is_old = request.param == "old log"
 
 
 def event(*tags, type="Happened"):
@@ -117,7 +107,6 @@ def test_a_decision_takes_three_calls(recorder, watched, other):
     assert watched.calls == {"_read_page": 1, "_read_query": 1, "_append_events": 1}
 
 
-@pytest.mark.usefixtures("any_age")
 @pytest.mark.parametrize("has_tag_records", [False, True])
 def test_results_are_those_of_the_recorder_of_the_library(log, recorder, other, has_tag_records):
     if has_tag_records:
@@ -144,7 +133,6 @@ def test_results_are_those_of_the_recorder_of_the_library(log, recorder, other, 
         assert outcome(writer, events, condition) == outcome(model, events, condition)
 
 
-@pytest.mark.usefixtures("any_age")
 @pytest.mark.parametrize(("after", "is_conflict"), [(1, True), (2, True), (3, False)])
 def test_only_events_after_a_future_position_conflict(recorder, watched, other, after, is_conflict):
     other.append([event()])
@@ -203,52 +191,14 @@ def test_conditions_see_what_retention_has_left(log, recorder):
         recorder.append([event()], DCBAppendCondition(query("old"), after))
 
 
-def test_a_new_store_gets_no_tag_records(log, recorder, watched):
-    for _ in range(3):
-        recorder.append([event("a", "b")])
-    assert list(log.list_keys()) == [b"events"]
-    assert watched.calls["list_keys"] == 1
-
-
-def test_a_store_with_tag_records_keeps_getting_them(log, recorder):
+def test_stored_tag_records_are_skipped_and_no_further_ones_are_written(log, recorder):
+    recorder.append([event("old")])
     add_tag_record(log)
-    assert recorder.append([event("a", "b"), event("b")]) == 2
-    assert [(each.key, each.value) for each in log.read(1)] == [
-        (b"events", b""),
-        (b"$tag/a", b"1"),
-        (b"$tag/b", b"2"),
-        (b"events", b""),
-        (b"$tag/b", b"1"),
-    ]
+    assert recorder.append([event("a", "b"), event("old")]) == 3
+    assert [each.key for each in log.read(2)] == [b"events", b"events"]
+    assert positions(recorder.read(query("old"))) == [1, 3]
 
 
-def test_tag_records_are_noticed_after_a_lost_conflict(log, recorder, watched, other):
-    watched.before_append = lambda: (other.append([event("old")]), add_tag_record(log))
-    with pytest.raises(IntegrityError):
-        recorder.append([event("a")], DCBAppendCondition(query("old")))
-    watched.before_append = lambda: None
-    recorder.append([event("a")])
-    assert log.newest(b"$tag/a") is not None
-
-
-def test_tag_records_are_noticed_among_later_events(log, recorder, other):
-    recorder.append([event("a")])
-    add_tag_record(log)
-    other.append([event()])
-    recorder.append([event("b")], DCBAppendCondition(query("b"), recorder.read().head))
-    assert log.newest(b"$tag/b") is not None
-
-
-def test_a_program_that_may_not_list_keys_writes_tag_records(log, recorder, watched):
-    def deny(prefix):
-        raise PermissionDenied("no rule allows this")
-
-    watched.list_keys = deny
-    recorder.append([event("a")])
-    assert log.newest(b"$tag/a") is not None
-
-
-@pytest.mark.usefixtures("any_age")
 def test_a_subscription_gets_stored_events_and_then_new_ones(recorder):
     recorder.append([event("a"), event("b"), event("a"), event("a"), event("b")])
     with recorder.subscribe(query("a"), after=1) as events:

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 import quorumlog
+from quorumlog.protocol.shared_directory import is_served
 from support.local_nodes import client_of
 from support.waiting import until
 from upgrade.release import RELEASE_0_3, environment_of
@@ -52,6 +53,7 @@ async def test_a_directory_of_release_0_3_gets_them_too(tmp_path):
     environment = os.environ | environment_of(RELEASE_0_3)
     command = [sys.executable, "-c", program, f"file:{tmp_path}"]
     await asyncio.to_thread(subprocess.run, command, env=environment, check=True, timeout=60)
+    await until(lambda: not is_served(str(tmp_path)), timeout_s=60)
     async with client_of(tmp_path) as client:
         await client.delete_topic("t")
         await client.undelete_topic("t")

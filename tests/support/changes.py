@@ -65,7 +65,6 @@ _ALSO_TESTED_IN: Final = {
     "embedded": ("interruptions",),
     "eventstore": ("interruptions",),
     "runtime": ("interruptions", "systems"),
-    "_released": ("client", "eventstore", "log", "upgrade"),
     "django": ("outbox",),
     "monitoring": ("node",),
 }

@@ -7,6 +7,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 from typing import Final
+from unittest import mock
 
 import pytest
 
@@ -41,6 +42,13 @@ REFUSALS: Final = {
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
+
+
+def accepting_older_nodes():
+    """A block or a decorator in which the clients of this process use a node of any release. That
+    is good enough to give it data."""
+    never = mock.Mock(return_value=False)
+    return mock.patch("quorumlog.client.routing.node_release.is_older_peer", never)
 
 
 def level_of(release: str) -> str:

@@ -6,7 +6,7 @@ from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
 from quorumlog.protocol.names import LOCKS_TABLE
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_2, source_of
+from upgrade.release import RELEASE_0_2, accepting_older_nodes, source_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -34,7 +34,7 @@ def start(tmp_path):
 
 
 def create_with_0_2_and_upgrade(start):
-    with Client(start("a", RELEASE_0_2).listen) as client:
+    with accepting_older_nodes(), Client(start("a", RELEASE_0_2).listen) as client:
         client.create_topic("orders")
         with client.lock("nightly"):
             pass

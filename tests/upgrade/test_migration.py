@@ -23,6 +23,7 @@ from upgrade.release import (
     RELEASE_0_7,
     RELEASE_0_8,
     RELEASES,
+    accepting_older_nodes,
     environment_of,
     extract_data,
 )
@@ -156,9 +157,13 @@ def wait_for_output(node, text):
 def test_after_a_full_stop_a_majority_migrates_the_cluster(nodes, earlier):
     a, b, c, _ = nodes
     start([a, b, c], RELEASES[earlier])
-    with Client(a.listen) as client:
-        client.create_topic("t", replicas=3)
-    send(a, b"old")
+    with accepting_older_nodes():
+        with Client(a.listen) as client:
+            client.create_topic("t", replicas=3)
+        for node in (a, b, c):
+            with Client(node.listen) as client:
+                wait_for("the topic", client.list_topics, PATIENCE_S)
+        send(a, b"old")
     c.kill()
     start([a, b])
     wait_until_migrated([a, b])

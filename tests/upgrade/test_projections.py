@@ -1,4 +1,4 @@
-"""Read models that release 0.2 has built, and its runners beside those of this release."""
+"""Read models that release 0.2 has built."""
 
 import os
 import subprocess
@@ -104,11 +104,10 @@ def orders_in(engine: sql.Engine) -> Any:
 def test_a_runner_follows_one_of_release_0_2_and_can_be_followed_by_one(
     store: EventStore, engine: sql.Engine
 ) -> None:
-    url, runner = str(engine.url), ProjectionRunner(counting_orders(), store, engine)
-    with ExitStack() as stack:
-        with old_runner(url, 2):
-            stack.enter_context(runner)
-            assert (runner.progress.state, runner.progress.position) == ("waiting", 2)
+    url = str(engine.url)
+    with old_runner(url, 2):
+        assert orders_in(engine) == 1
+    with ProjectionRunner(counting_orders(), store, engine) as runner:
         runner.wait_for(2, timeout_s=30)
     assert orders_in(engine) == 2
     with ReadModel(counting_orders(), engine) as model:
@@ -118,29 +117,6 @@ def test_a_runner_follows_one_of_release_0_2_and_can_be_followed_by_one(
     place_orders(store, 4)
     ProjectionRunner(counting_orders(2), store, engine).catch_up()
     assert orders_in(engine) == 4
-
-
-def test_a_runner_gives_way_to_one_of_release_0_2_that_starts_later(
-    store: EventStore, postgresql_server: DatabaseServer
-) -> None:
-    server = empty(postgresql_server)
-    with ProjectionRunner(counting_orders(), store, server.connect) as runner:
-        runner.wait_for(2)
-        with old_runner(server.url(), 5):
-            place_orders(store, 4, 5)
-            runner.wait_for(4)
-            assert runner.progress.state == "waiting"
-    assert server.execute("SELECT orders FROM orders_by_customer") == [(5,)]
-
-
-def test_a_lock_that_release_0_2_does_not_release_ends(
-    store: EventStore, postgresql_server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("quorumlog.projections.running_lock._OLD_LOCK_S", 0.05)
-    server = empty(postgresql_server)
-    with old_runner(server.url(), 2):
-        ProjectionRunner(counting_orders(), store, server.connect).catch_up()
-    assert server.execute("SELECT orders FROM orders_by_customer") == [(2,)]
 
 
 def test_a_user_that_may_not_create_tables_works_once_the_owner_has_started_a_runner(

@@ -5,7 +5,7 @@ import pytest
 import quorumlog
 from examples.local_cluster import LocalCluster
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_7, accepting_older_nodes, environment_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -35,7 +35,7 @@ def test_a_single_redrive_that_it_has_dropped_arrives_after_the_next_upgrade(tmp
             group = client.group("g")
             wait_for("the dead letters", lambda: group.describe().dead_letters == {"in": 4})
             assert (group.redrive("in", partition=0, offset=2), group.redrive("in", 1)) == (1, 1)
-        with restart(environment_of(RELEASE_0_7)) as client:
+        with accepting_older_nodes(), restart(environment_of(RELEASE_0_7)) as client:
             assert finish_one(client) == 0
         with restart(None) as client:
             assert finish_one(client) == 2

@@ -1,4 +1,4 @@
-"""Tagged events of the library eventsourcing, with the data, programs and nodes of release 0.7."""
+"""Tagged events of the library eventsourcing, with data of release 0.7 and programs of 0.8."""
 
 import os
 import subprocess
@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent, DCBQuery, DCBQueryItem
-from eventsourcing.dcb.tests import DCBRecorderTestCase as Cases
 from eventsourcing.persistence import IntegrityError
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog.eventsourcing import QuorumlogFactory
 from upgrade.make_decisions import EVENTS, TURNS, count
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 
 def tagged(*tags):
@@ -68,32 +67,18 @@ def server(request, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("server", [RELEASE_0_7, None], ids=["0.7", "present"], indirect=True)
+@pytest.mark.parametrize("server", [RELEASE_0_8, None], ids=["0.8", "present"], indirect=True)
 def test_an_older_program_competes_with_this_one(server):
     program = f"from upgrade.make_decisions import compete; compete({server!r})"
     command = [sys.executable, "-P", "-c", program]
-    source = environment_of(RELEASE_0_7)["PYTHONPATH"]
+    source = environment_of(RELEASE_0_8)["PYTHONPATH"]
     environment = {**os.environ, "PYTHONPATH": f"{source}{os.pathsep}{Path(__file__).parents[1]}"}
     with closing(QuorumlogFactory({"QUORUMLOG_SERVER": server})) as factory:
         recorder = factory.dcb_recorder()
-        assert recorder.read().head is None  # it has seen the store without tag records
+        assert recorder.read().head is None
         with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as older:
-            assert older.stdout.readline() == b"0.7\n"
+            assert older.stdout.readline() == b"0.8\n"
             with ThreadPoolExecutor(2) as pool:
                 list(pool.map(count, [recorder] * 2, [TURNS] * 2))
         assert older.returncode == 0
         assert [int(each.event.data) for each in recorder.read()] == list(range(3 * TURNS + 1))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("server", [RELEASE_0_7], ids=["0.7"], indirect=True)
-def test_the_cases_of_the_library_pass_with_an_older_node(server):
-    with closing(QuorumlogFactory({"QUORUMLOG_SERVER": server})) as factory:
-        recorder = factory.dcb_recorder()
-        Cases()._test_append_read(recorder)
-        wanted = list(recorder.read(tagged("tagA")))
-        assert wanted
-        with recorder.subscribe(tagged("tagA")) as events:
-            assert list(islice(events, len(wanted))) == wanted
-            position = recorder.append([DCBEvent("New", b"", ["tagA"])])
-            assert next(events).position == position

@@ -1,4 +1,4 @@
-"""A node of release 0.7 knows no tags, and still has to deliver every event of a query."""
+"""Subscriptions with queries get every event from nodes of both releases."""
 
 import asyncio
 from contextlib import ExitStack
@@ -10,7 +10,7 @@ from examples.local_cluster import LocalCluster
 from quorumlog.client.consuming.selection_feed import Feed
 from quorumlog.eventstore import NewEvent, Query
 from support.waiting import until
-from upgrade.release import RELEASE_0_7, environment_of
+from upgrade.release import RELEASE_0_8, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -41,7 +41,7 @@ async def test_subscriptions_follow_the_leadership_to_an_older_node_and_back(tmp
     new, old = LocalCluster(tmp_path, 2).nodes
     with ExitStack() as stack:
         for node in new, old:
-            node.start(environment_of(RELEASE_0_7) if node is old else None)
+            node.start(environment_of(RELEASE_0_8) if node is old else None)
             stack.callback(node.kill)
         for node in new, old:
             node.wait_serving(90)

@@ -1,24 +1,18 @@
-"""Release 0.7 stores tags without knowing them. It must refuse queries, and the index that it
-leaves must not hide an event."""
+"""Release 0.7 stores tags without knowing them. The index that it leaves must hide no event."""
 
-import asyncio
 import os
 import subprocess
 import sys
 from contextlib import contextmanager
-from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
 
 import quorumlog
-from examples.local_cluster import free_address
-from quorumlog import AsyncClient, QueryConflict
-from quorumlog.errors import NodeTooOld
+from quorumlog import QueryConflict
 from quorumlog.eventstore import NewEvent, Query
 from quorumlog.log.key_index.index import KeyIndex
 from upgrade.release import RELEASE_0_7, environment_of
-from upgrade.test_keyed_calls import _running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -128,28 +122,3 @@ def test_it_reads_events_without_a_stream_and_lists_their_empty_key(path):
     with capture_logs() as logs, opened(path) as store:
         assert len(store.load(X)) == 1
     assert not rebuilds(logs)
-
-
-@pytest.mark.cluster
-async def test_its_node_stores_tags_and_refuses_only_the_queries_in_a_shared_call(tmp_path):
-    async def check_refused(query_call, plain_call):
-        for refused in (0, 1, 5):  # the first calls are sent alone
-            calls = [query_call() if at == refused else plain_call() for at in range(8)]
-            results = await asyncio.gather(*calls, return_exceptions=True)
-            assert isinstance(results.pop(refused), NodeTooOld)
-            assert not [each for each in results if isinstance(each, Exception)]
-
-    listen = free_address()
-    running = partial(_running, tmp_path, listen, free_address())
-    async with AsyncClient(listen) as client:
-        store = client.event_store("events")
-        with running(RELEASE_0_7):
-            await store.append_batch([(None, tagged()), ("s", tagged())])
-            await check_refused(partial(store.load, X), partial(store.load, "s"))
-            await check_refused(
-                lambda: store.append(None, NewEvent(0, "refused"), unless=Query(tags=["free"])),
-                lambda: store.append(None, tagged()),
-            )
-            assert [each.type async for each in store.read_all()] == ["tagged"] * 23
-        with running(None):
-            assert len(await store.load(X)) == 23

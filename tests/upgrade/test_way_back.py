@@ -24,6 +24,7 @@ from upgrade.release import (
     RELEASE_0_3,
     RELEASE_0_8,
     RELEASES,
+    accepting_older_nodes,
     level_of,
     source_of,
 )
@@ -123,8 +124,9 @@ def test_a_release_of_a_lower_level_refuses_the_directory_and_later_backups(
 ):
     node, commit = new_node("a"), RELEASES[earlier]
     restart(node, commit)
-    use(node, 0)
-    forget_producer(node, 0)
+    with accepting_older_nodes():
+        use(node, 0)
+        forget_producer(node, 0)
     done = run_with(commit, "-m", "quorumlog", "backup", node.data, tmp_path / "before")
     assert done.returncode == 0, done.stderr
     restart(node)
@@ -216,9 +218,11 @@ def test_a_release_uses_a_new_shared_directory(tmp_path, earlier):
 def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
     node = new_node("a")
     restart(node, RELEASE_0_2)
-    use(node, 0)
-    restart(node, RELEASE_0_1)
-    succeed([node.listen], "topic", "create", "plain")
+    with accepting_older_nodes():
+        use(node, 0)
+        restart(node, RELEASE_0_1)
+        with Client(node.listen) as client:
+            client.create_topic("plain")
     restart(node)
     (repair,) = (each for each in examples(PAGE) if "--table on" in each.content)
     with Client(node.listen) as client:

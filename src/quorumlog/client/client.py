@@ -285,7 +285,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             InvalidArgument: the topic has cleanup ``delete``, or is a table.
             Unavailable: deleted records may remain: a replica does not respond, or no record
                 follows a truncation yet. All others are removed.
-            UnknownTopic, NodeTooOld, TimedOut
+            UnknownTopic, TimedOut
         """
         from quorumlog.client.admin.scavenging import scavenge
 
@@ -841,8 +841,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         """Return the offsets that recoveries and repairs have given up at the partition's end.
 
         Consumers pass them as they pass compacted records. A program that has processed a record
-        in one of these ranges has seen history that the partition no longer has. Nodes before
-        release 0.6 neither record nor report any.
+        in one of these ranges has seen history that the partition no longer has.
         """
         return await self._fetch_calls.lost_offsets(topic, partition)
 
@@ -892,7 +891,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         Raises:
             StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
-            NodeTooOld: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.

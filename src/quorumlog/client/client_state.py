@@ -132,7 +132,7 @@ class ClientStateCalls:
             fencing_token=fencing_token,
             consumer_id=consumer_id,
         )
-        # SetCheckpoint of release 0.1 would ignore the token and store a stale commit.
+        # The protocol has a call of its own for a commit with a token.
         method = "SetFencedCheckpoint" if fencing_token else "SetCheckpoint"
         return await self._leader_calls.write(
             topic,

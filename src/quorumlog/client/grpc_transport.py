@@ -16,13 +16,6 @@ from quorumlog._base.runtime.calling_thread import is_loop_thread
 from quorumlog._base.runtime.logger import error_text, get_logger
 from quorumlog._base.runtime.tasks import is_being_cancelled, start_task
 from quorumlog._base.runtime.threads import to_thread
-from quorumlog._released.older_nodes import (
-    CHECKED_SERVICES,
-    has_new_default,
-    lacks_call,
-    need_of,
-    without_new_default,
-)
 from quorumlog._shared.net.channels import (
     CLIENT_OPTIONS,
     CONNECT_TIMEOUT_S,
@@ -47,7 +40,8 @@ from quorumlog._shared.net.tls.certificates import Certificates
 from quorumlog._shared.net.tls.settings import Tls
 from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.routing.kept_streams import STREAMS
-from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
+from quorumlog.client.routing.node_release import ask_release, check_release, has_options
+from quorumlog.client.transport import Connection, MessageT, Stream
 from quorumlog.errors import (
     Closed,
     InvariantViolation,
@@ -57,7 +51,6 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.protocol.doubt import not_sent
 
 _log = get_logger(__name__)
@@ -130,6 +123,7 @@ class GrpcConnection:
         self._diagnosis = channel.diagnosis
         self._certificates = certificates
         self._address = address
+        self._knows_release = False
         self._unary_calls = 0
         self._cancellations = _Cancellations()
         self._stream_calls: WeakSet[Any] = WeakSet()
@@ -153,18 +147,11 @@ class GrpcConnection:
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
-        # An older node would ignore a field that it does not know, so its release is checked first.
-        is_checked = method.startswith(CHECKED_SERVICES)
-        need = need_of(request) if is_checked else None
-        has_default = is_checked and has_new_default(request)
-        if need is not None or has_default:
+        if not self._knows_release and has_options(request):
             loop = asyncio.get_running_loop()
             deadline_s = loop.time() + timeout_s
-            version = await self._release(timeout_s)
-            if need is not None:
-                need.check(self._address, version)
-            if has_default:
-                request = without_new_default(request, version)
+            check_release(self._address, await ask_release(self._address, self, timeout_s))
+            self._knows_release = True
             timeout_s = max(deadline_s - loop.time(), 0.001)
         if self._certificates is not None:
             await self._await_new_certificates(self._certificates)
@@ -206,21 +193,6 @@ class GrpcConnection:
                 "at this address"
             )
         return response
-
-    async def _release(self, timeout_s: float) -> str:
-        """Ask the node for its release. The answer is not kept: before the next call, the node may
-        go back to an older release, or a load balancer may choose another node."""
-        request, kind = permissions_pb2.WhoAmIRequest(), permissions_pb2.Identity
-        try:
-            identity = await self.unary(PERMISSIONS_SERVICE + "WhoAmI", request, kind, timeout_s)
-        except NodeTooOld:
-            return "0.1"  # only that release lacks the call
-        except OutcomeUnknown as error:
-            raise not_sent(f"{self._address} did not tell its release: {error}") from error
-        except Unavailable as error:
-            error.is_definite = True  # the request itself was not sent
-            raise
-        return identity.release or "0.2"  # which has the call, but not the field
 
     async def _await_new_certificates(self, certificates: Certificates) -> None:
         """A connection keeps its certificate, so a new one should not begin with the old files."""
@@ -355,7 +327,7 @@ class GrpcStream(Generic[MessageT]):
             if has_no_route(code, details or ""):
                 raise no_route() from error
             if code is grpc.StatusCode.UNIMPLEMENTED:
-                raise lacks_call(self._address, self._method) or NodeTooOld(details) from error
+                raise _lacks_call(self._address, self._method, details) from error
             ended = Unavailable(f"the stream has ended: {details or code.name}")
             ended.is_definite = is_not_connected(details or "")
             ended._signals_overload = code is grpc.StatusCode.CANCELLED
@@ -498,9 +470,16 @@ def _error_of(
     if failure.is_answer:
         return failure
     if error.code() is grpc.StatusCode.UNIMPLEMENTED and not failure.retryable:
-        return lacks_call(address, method) or failure
+        return _lacks_call(address, method, error.details())
     _name_body_limit(failure, error.code(), request_bytes)
     return failure
+
+
+def _lacks_call(address: str, method: str, details: str | None) -> NodeTooOld:
+    return NodeTooOld(
+        f"the server at {address} does not have the call {method} ({details}): check that a "
+        "quorumlog node runs there, and upgrade it"
+    )
 
 
 def _name_body_limit(failure: QuorumlogError, code: grpc.StatusCode, request_bytes: int) -> None:

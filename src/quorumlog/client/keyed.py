@@ -15,7 +15,7 @@ from quorumlog._base.runtime.complete_reads import complete_read
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.keyed_appends import AppendCalls
-from quorumlog.client.keyed_reads import FITTING_PAGE, ReadCalls, is_too_large
+from quorumlog.client.keyed_reads import ReadCalls
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
@@ -194,20 +194,15 @@ class KeyedCalls:
         request = pb.ListKeysRequest(
             topic=topic, partition=partition, prefix=prefix, after=after, max_keys=max_keys
         )
-        try:
-            response = await self._leader_calls.call(
-                topic,
-                partition,
-                LOG_SERVICE + "ListKeys",
-                request,
-                pb.ListKeysResponse,
-                self._request_timeout_s,
-                topic_id=parse_topic_id(topic_id),
-            )
-        except InvalidArgument as error:
-            if not is_too_large(error, max_keys):
-                raise
-            return await self.key_page(topic, partition, prefix, after, FITTING_PAGE, topic_id)
+        response = await self._leader_calls.call(
+            topic,
+            partition,
+            LOG_SERVICE + "ListKeys",
+            request,
+            pb.ListKeysResponse,
+            self._request_timeout_s,
+            topic_id=parse_topic_id(topic_id),
+        )
         return response.keys, response.next_after if response.HasField("next_after") else None
 
     async def _layout(self, topic: str) -> TopicLayout:

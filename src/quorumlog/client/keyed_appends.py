@@ -26,18 +26,16 @@ from quorumlog._base.runtime.call_groups import MAX_GROUP_BYTES, Resuming
 from quorumlog._base.runtime.calling_thread import enter_loop
 from quorumlog._base.scalars import as_bytes
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.producing.encoding import encode_within_limit, has_event_times
+from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     ConditionFailed,
-    DiskFull,
     FailedCondition,
     FailedOffset,
     InvalidArgument,
-    NodeTooOld,
     OutcomeUnknown,
     PermissionDenied,
     QueryConflict,
@@ -115,12 +113,10 @@ class AppendCalls:
         conditions: ExpectedVersions,
         fencing_token: int | None,
     ) -> Append:
-        """Raises InvalidArgument, RecordTooLarge and NodeTooOld."""
+        """Raises InvalidArgument and RecordTooLarge."""
         records = [record_data(item) for item in items]
         if not records:
             raise InvalidArgument("records must have at least one record")
-        if not self._routes.keeps_event_times and has_event_times(records):
-            await self._leader_calls.require_event_times(topic, self._timeout_s)
         record_id = _add_id(records)
         body = await encode_within_limit(self._routes, topic, partial(encode_body, records))
         request = _append_request(topic, body, len(records), conditions, fencing_token)
@@ -221,18 +217,10 @@ async def _send_all(
         response = await calls.call(
             topic, partition, method, group, kind, timeout_s, topic_id=topic_id, doubt=doubt
         )
-    except DiskFull:
-        # Release 0.2 also raises this if it has appended the first ones of the group.
-        doubt.exists = doubt.exists or not doubt.is_fenced
-        raise
     except PermissionDenied as error:
         if error.operation not in ("delete", "read"):
             raise
         return [None] * len(requests)  # only the tombstones or queries among them are denied
-    except NodeTooOld:
-        if not any(request.HasField("unless") for request in requests):
-            raise
-        return [None] * len(requests)
     return [response.responses.get(number) for number in range(len(requests))]
 
 

@@ -288,12 +288,8 @@ class ClusterTable:
                 target, command, doubt, None if is_alone else size_bytes
             )
 
-    async def topic(
-        self, name: str, *, is_cached: bool, has_times: bool = False
-    ) -> tuple[int, int]:
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
         calls = self._calls
-        if has_times:
-            await calls.leader_calls.require_event_times(name, self.timeout_s)
         # As in a producer, keys follow the partitions that were added.
         layout = calls.routes.recent_layout(name, LAYOUT_AGE_S) if is_cached else None
         layout = layout or await calls.leader_calls.identify(name, self.timeout_s)

@@ -98,7 +98,7 @@ class Connection(Protocol):
 
         Raises:
             OutcomeUnknown: no response within ``timeout_s``.
-            NodeTooOld: the node lacks the method, or would ignore a field (``older_nodes.py``).
+            NodeTooOld: the node lacks the method, or an option of the request.
         """
         ...
 

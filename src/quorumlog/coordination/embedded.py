@@ -351,9 +351,7 @@ class _Port:
                     raise
             await asyncio.sleep(_RETRY_S)
 
-    async def topic(
-        self, name: str, *, is_cached: bool, has_times: bool = False
-    ) -> tuple[int, int]:
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
         raise InvalidArgument(
             f"embedded tables have no topic {name!r}: run a `quorumlog.Node` in this process to "
             "append records in transactions"

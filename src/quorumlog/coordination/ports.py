@@ -97,13 +97,8 @@ class TablePort(Protocol):
         again passes the same ``doubt`` each time."""
         ...
 
-    async def topic(
-        self, name: str, *, is_cached: bool, has_times: bool = False
-    ) -> tuple[int, int]:
-        """The id of a topic and the number of its partitions, for a part of a transaction.
-
-        Raises NodeTooOld if the part ``has_times`` of events, which a node could drop.
-        """
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
+        """The id of a topic and the number of its partitions, for a part of a transaction."""
         ...
 
     async def partitioner(self, name: str, layout: tuple[int, int]) -> Callable[[bytes, int], int]:

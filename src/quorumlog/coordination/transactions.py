@@ -69,7 +69,6 @@ class TransactionBuilder(Generic[V]):
         """By the name of another table: its port, and the changes to it."""
         self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
         """By topic: partition, key, and the encoded record without its tag."""
-        self._has_times = False
         self._outgoing = hooks.tracer.outgoing()
         self._is_sent = False
         self._doubt = Doubt()
@@ -183,16 +182,13 @@ class TransactionBuilder(Generic[V]):
         topic = checks.text("topic", topic)
         headers = self._outgoing.create(topic, headers)
         encoded = encode_fields(value, key, headers, limits.MAX_COMMAND_BYTES, timestamp)
-        if timestamp is not None:
-            self._has_times = True
         self._records.setdefault(topic, []).append((partition, key, encoded[1:]))
         return self
 
     def _append_encoded(
-        self, topic: str, records: Iterable[tuple[int | None, bytes | None, bytes]], has_times: bool
+        self, topic: str, records: Iterable[tuple[int | None, bytes | None, bytes]]
     ) -> Self:
         # For imports of files: the partition, the key and the result of `encode_record`.
-        self._has_times |= has_times
         own = self._records.setdefault(topic, [])
         own += ((partition, key, encoded[1:]) for partition, key, encoded in records)
         return self
@@ -285,9 +281,7 @@ class TransactionBuilder(Generic[V]):
             for name, (port, changes) in self._tables.items()
         }
         for topic, records in self._records.items():
-            topic_id, partitions = await self._port.topic(
-                topic, is_cached=is_cached, has_times=self._has_times
-            )
+            topic_id, partitions = await self._port.topic(topic, is_cached=is_cached)
             choose: Callable[[bytes, int], int] = partition_of_key
             if partitions > 1 and any(at is None and key is not None for at, key, _ in records):
                 choose = await self._port.partitioner(topic, (topic_id, partitions))

@@ -5,12 +5,11 @@ position matches a query. Each event is a record with the key ``events``, and it
 its position minus 1. The log indexes its type and tags, and answers queries and checks conditions
 by offsets (``log/key_index/queries.py``).
 
-If the log refuses a query, because of its size or an older leader, the recorder scans the events.
+If a query exceeds the limits of the log, the recorder scans the events.
 The condition of an append is then that ``events`` still has the version at which the scan ended.
 
 Before release 0.8, a record with the key ``$tag/TAG`` followed the event for each of its tags, with
-the distance to the event as its value. Those releases find events only by these records. So a log
-that has some keeps getting them.
+the distance to the event as its value. Such records are no events, and are skipped.
 """
 
 import json
@@ -34,8 +33,6 @@ from eventsourcing.persistence import IntegrityError, ProgrammingError
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
-    NodeTooOld,
-    PermissionDenied,
     QueryConflict,
 )
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
@@ -58,7 +55,6 @@ from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import ABSENT, Appended, RecordData, VersionedRecord
 
-_TAG_PREFIX: Final = b"$tag/"
 _ANY_EVENT: Final = QueryItem(key=LIBRARY_KEY)
 _MAX_REMEMBERED: Final = 4096
 
@@ -74,11 +70,6 @@ class QuorumlogDCBRecorder(DCBRecorder):
         self._offsets: dict[int, int] = {}
         """Of the events that were recently the newest, by position. A recovery gives positions out
         again, but the log refuses reads and conditions once a record that it has seen is lost."""
-        self._has_tag_records = False
-        self._other_records = 0
-        """The number of offsets without an event, before the event that was seen last."""
-        self._checked_others: int | None = None
-        """``_other_records`` when the log was found to have no tag records."""
 
     def append(
         self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None
@@ -91,27 +82,15 @@ class QuorumlogDCBRecorder(DCBRecorder):
         """
         if not events:
             raise ProgrammingError("there must be at least one event to append")
-        # An older program may write the first tag records at any time. They are no events, so
-        # the recorder looks again when offsets and positions have moved apart.
-        others = self._other_records
-        is_unsure = not self._has_tag_records and others != self._checked_others
-        looks = is_unsure and any(event.tags for event in events)
         with LIBRARY_ERRORS:
-            if looks and self._finds_tag_records():
-                self._has_tag_records = True
-            records = [record for event in events for record in self._records_of(event)]
+            records = [self._record_of(event) for event in events]
             if condition is None:
                 appended = self._log._append_events(records, {}).appended
             else:
                 items = _items_of(condition.fail_if_events_match)
                 appended = self._append_unless(records, items, _position(condition.after))
-        if looks:  # only now, because an older program may have won the conflict
-            self._checked_others = others
-        last = len(records) - 1
-        while records[last].key != LIBRARY_KEY:
-            last -= 1
-        position = appended.versions[last] + 1
-        self._remember(position, appended.offset + last)
+        position = appended.versions[-1] + 1
+        self._remember(position, appended.offset + len(records) - 1)
         return position
 
     def read(
@@ -140,30 +119,20 @@ class QuorumlogDCBRecorder(DCBRecorder):
         with LIBRARY_ERRORS:
             return _Subscription(self, self._log, query, after)
 
-    def _records_of(self, event: DCBEvent) -> Iterator[RecordData]:
-        # Also refuses tags that are not text, which the index would ignore.
-        keys = [_TAG_PREFIX + tag.encode() for tag in event.tags]
+    def _record_of(self, event: DCBEvent) -> RecordData:
+        for tag in event.tags:
+            tag.encode()  # refuses a tag that is not text, which the index would ignore
         headers = {
             RECORD_ID: new_record_id(),
             TYPE: event.type.encode(),
             "codec": self._codec,
             LIBRARY_TAGS: json.dumps(event.tags, separators=(",", ":")).encode(),
         }
-        yield RecordData(event.data, LIBRARY_KEY, headers)
-        if self._has_tag_records:
-            for distance, key in enumerate(keys, 1):
-                yield RecordData(b"%d" % distance, key)
-
-    def _finds_tag_records(self) -> bool:
-        try:
-            return any(self._log.list_keys(_TAG_PREFIX))
-        except PermissionDenied:  # a program that may only write cannot know
-            return True
+        return RecordData(event.data, LIBRARY_KEY, headers)
 
     def _append_unless(self, records: Sequence[RecordData], items: Items, after: int) -> Appended:
         if _is_within_limits(items):
-            with suppress(NodeTooOld):
-                return self._append_checked(records, items, after)
+            return self._append_checked(records, items, after)
         while True:
             newest = self._newest()
             if newest is not None:
@@ -230,7 +199,6 @@ class QuorumlogDCBRecorder(DCBRecorder):
         if len(self._offsets) >= _MAX_REMEMBERED:
             self._offsets.clear()
         self._offsets[position] = offset
-        self._other_records = offset + 1 - position
 
     def _read(
         self, items: Items, after: int, newest: VersionedRecord, page_records: int
@@ -241,13 +209,10 @@ class QuorumlogDCBRecorder(DCBRecorder):
         with LIBRARY_ERRORS:
             if _is_searched(items):
                 read = QueryRead(items, self._start(after), newest.offset + 1, False, page_records)
-                with suppress(NodeTooOld):
-                    for record in self._search(read):
-                        if record.version >= after:
-                            after = record.version + 1  # where a scan would continue
-                            yield _event_of(record)
-                    return
-            yield from map(_event_of, self._scan(items, after, newest))
+                records = (each for each in self._search(read) if each.version >= after)
+                yield from map(_event_of, records)
+            else:
+                yield from map(_event_of, self._scan(items, after, newest))
 
     def _search(self, read: QueryRead) -> Iterator[VersionedRecord]:
         while True:

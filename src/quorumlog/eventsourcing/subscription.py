@@ -5,7 +5,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from quorumlog._base.runtime.logger import get_logger
 from quorumlog.embedded.background import Stop
-from quorumlog.errors import Closed, NodeTooOld, OutcomeUnknown, Unavailable
+from quorumlog.errors import Closed, OutcomeUnknown, Unavailable
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.key_index.queries import Items, QueryRead
@@ -110,12 +110,9 @@ class QueryReader:
         return records
 
     def _read_page(self) -> Sequence[VersionedRecord]:
-        try:
-            page = self._log._read_query(QueryRead(self._items, self.offset, self._query_end))
-        except NodeTooOld:
-            page = None
+        page = self._log._read_query(QueryRead(self._items, self.offset, self._query_end))
         # A query skips what retention has removed. A reader reports it.
-        if page is None or page.start_offset > self.offset:
+        if page.start_offset > self.offset:
             self._following, self._query_end = self._log._open_reader(self.offset), self.offset
             return ()
         self.offset = page.next_offset if page.has_more else self._query_end

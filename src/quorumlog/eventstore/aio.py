@@ -299,9 +299,6 @@ class AsyncEventStore:
 
         Choose it to follow a ``causation_id``, or to see whether an append has taken effect. After
         ``OutcomeUnknown``, None does not prove that it never will: retry the append instead.
-
-        Raises:
-            NodeTooOld: the leader runs a release before 0.8.
         """
         page = await self._log._read_id(record_id_of(event_id))
         events = await self._events_of(self._stream_filter.select(EncodedRecords(page.records)))

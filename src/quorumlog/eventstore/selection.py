@@ -59,7 +59,7 @@ class EventFilter:
         self._types = types
         self._names = None if wanted is None else types._names_of(wanted)
         if items and all(item.types for item in items):
-            # Nodes of release 0.7 can search for types, and lazy events know theirs.
+            # Lazy events know their types without being decoded.
             names = frozenset().union(*[item.types for item in items])
             self._names = names if self._names is None else names & self._names
             if not any(item.tags or item.key is not None for item in items):

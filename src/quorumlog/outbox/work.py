@@ -35,7 +35,6 @@ from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
-    NodeTooOld,
     QuorumlogError,
     RecordTooLarge,
 )
@@ -211,11 +210,9 @@ class RelayRun:
         try:
             with outgoing.send():
                 await self._commit(transaction, accepted)
-        except (*REJECTIONS, NodeTooOld) as error:
+        except REJECTIONS as error:
             if with_times and needs_level(str(error)):
                 await self._wait_for_level(accepted, with_times, error)
-            elif isinstance(error, NodeTooOld):
-                raise
             else:
                 await self._relay_others(accepted, error)
         else:

@@ -21,16 +21,11 @@ still has that turn, which shows that no handler has rolled the transaction back
 A runner that hangs within a transaction keeps the row locked, even after its lease has ended. So
 that transaction has to be ended after ``timeout_s`` of silence. PostgreSQL does that itself
 (``_END_IF_IDLE``). With MySQL, the waiting runner does it (``_end_silent_transaction``).
-
-Release 0.2 used a lock of the database session instead of the row. A runner also waits for that
-lock, so that both releases can run during an upgrade (``_old_runner_works``).
 """
 
-import hashlib
 import os
 import secrets
 import socket
-import zlib
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -45,9 +40,6 @@ _LEASE_S: Final = 10.0
 """Another runner can take the lock this long after the last transaction of its owner."""
 _RENEWALS: Final = 3
 """How often an owner without events renews its lease in that time."""
-_OLD_LOCK_S: Final = 60.0
-"""How long a lock of release 0.2 counts while the position stays the same. That release could leave
-its lock in a pool, where no runner releases it."""
 
 _TABLE: Final = "quorumlog_projection_locks"
 _COLUMNS: Final = (
@@ -160,8 +152,6 @@ class RunningLock:
     ) -> None:
         self._database = database
         self._key = name, version
-        self._old_key = f"{name}-v{version}"
-        """The name of the lock in release 0.2. The lock file of SQLite still has this name."""
         self._owner = owner
         self._clock = clock
         self._now = _NOW[database.dialect]
@@ -169,9 +159,6 @@ class RunningLock:
         self._turn = 0
         self._renewed_s: float | None = None
         """None: this object does not have the lease."""
-        self._old_runner_position = -1
-        self._old_runner_since_s = 0.0
-        """The position at which a runner of release 0.2 is, and since when."""
 
     @property
     def is_leased(self) -> bool:
@@ -190,17 +177,15 @@ class RunningLock:
         sql = f"EXISTS (SELECT 1 FROM {_TABLE} WHERE {_ROW} AND owner = ? AND turn = ?)"
         return sql, (*self._key, self._owner, self._turn)
 
-    def acquire(self, position: int, timeout_s: float) -> bool:
+    def acquire(self, timeout_s: float) -> bool:
         """Try to become the owner. False: another runner has the lock.
-
-        ``position`` is the stored position of the version.
 
         Raises:
             TransactionRemains
         """
         database = self._database
         is_sqlite = database.dialect == "sqlite"
-        if not (self._lock_file() if is_sqlite else self._lock_row(position)):
+        if not (self._lock_file() if is_sqlite else self._lock_row()):
             return False
         database.change(
             f"UPDATE {_TABLE} SET owner = ?, turn = 0 WHERE {_ROW}", self._owner, *self._key
@@ -252,15 +237,16 @@ class RunningLock:
         )
         # Without a path, the database is in memory, and only this connection has it.
         if path:
+            name, version = self._key
             try:
-                self._file = lock_file(f"{path}-{self._old_key}.lock")
+                self._file = lock_file(f"{path}-{name}-v{version}.lock")
             except BlockingIOError:
                 return False
         database.begin()
         self._insert_row()
         return True
 
-    def _lock_row(self, position: int) -> bool:
+    def _lock_row(self) -> bool:
         """On a server: lock the row if its lease is free. Returns whether that has succeeded.
 
         The row is read first, so that a waiting runner never holds up the one that works.
@@ -272,7 +258,7 @@ class RunningLock:
             f"SELECT owner, {is_free}, expires_at FROM {_TABLE} WHERE {_ROW}", owner, *self._key
         )
         row = _LockRow(*found[0]) if found else None
-        if (row is not None and not row.is_free) or self._old_runner_works(position):
+        if row is not None and not row.is_free:
             return False
         if row is None:
             self._insert_row()
@@ -323,27 +309,3 @@ class RunningLock:
                 # It may have ended meanwhile, or belong to another user.
                 with suppress(Exception):
                     database.execute(f"KILL {int(session)}")
-
-    def _old_runner_works(self, position: int) -> bool:
-        """Whether a runner of release 0.2 has its lock, which belongs to its session.
-
-        A lock whose ``position`` has not moved for ``_OLD_LOCK_S`` counts as abandoned. The names
-        of the locks are computed exactly as in that release.
-        """
-        database, key = self._database, self._old_key
-        if database.dialect == "postgresql":
-            [(is_free,)] = database.execute(
-                "SELECT pg_try_advisory_xact_lock_shared(CAST(CAST(CAST('quorumlog_projections' "
-                "AS regclass) AS oid) AS int), CAST(? AS int))",
-                zlib.crc32(key.encode()) - 2**31,
-            )
-        else:
-            [(schema,)] = database.execute("SELECT DATABASE()")
-            digest = hashlib.md5(f"{schema}{key}".encode(), usedforsecurity=False).hexdigest()
-            [(is_free,)] = database.execute("SELECT IS_FREE_LOCK(?)", f"quorumlog-{digest}")
-        if is_free:
-            return False
-        if self._old_runner_position != position:
-            self._old_runner_position = position
-            self._old_runner_since_s = self._clock.monotonic_s()
-        return self._elapsed_s(self._old_runner_since_s) < _OLD_LOCK_S

@@ -54,8 +54,8 @@ class Failure(NamedTuple):
 
 
 class PositionMoved(Exception):
-    """The stored position is not that of the session: the version was dropped, or a runner of
-    release 0.2, which has another lock, has advanced it. The runner then opens a new session."""
+    """The stored position is not that of the session, for example because the version was
+    dropped. The runner then opens a new session."""
 
 
 class Session:
@@ -108,7 +108,7 @@ class Session:
             self._has_tables = True
         with self._watched():
             self._adopt(self._state.version(self._projection.version))
-            is_locked = self._lock.acquire(self.position, self._watchdog.timeout_s)
+            is_locked = self._lock.acquire(self._watchdog.timeout_s)
             database.commit()
         if is_locked:
             with self._watched():

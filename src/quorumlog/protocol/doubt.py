@@ -81,8 +81,7 @@ def unconfirmed_refusal() -> OutcomeUnknown:
     """The error for a refusal that is not known to be true of the earlier attempts."""
     return OutcomeUnknown(
         "the last attempt of the write changed nothing, but an earlier one got no result and may "
-        "take effect: that can be excluded only if the write has an id, and release 0.3 or later "
-        "serves it"
+        "take effect: that can be excluded only if the write has an id"
     )
 
 
@@ -204,10 +203,6 @@ class KnownEpochs:
                         doubt.since = known.end
                 raise
             epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
-            if not epoch.number:  # release 0.2 has carried out the request without a check
-                doubt.is_fenced = False
-                self._epochs.pop(place, None)
-                return response
             if len(self._epochs) >= _MAX_PARTITIONS:
                 self._epochs.clear()
             known = self._epochs[place] = _Epoch(epoch.number, epoch.end, epoch.is_enforced, now_s)

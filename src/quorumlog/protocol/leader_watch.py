@@ -20,7 +20,7 @@ from typing import Final, Protocol, Self
 
 from quorumlog._base.runtime.calling_thread import client_time_s
 from quorumlog._base.runtime.tasks import Tasks, gather
-from quorumlog.errors import OutcomeUnknown, PermissionDenied, QuorumlogError
+from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 TICK_S: Final = 0.25
@@ -54,8 +54,8 @@ Partition = tuple[str, int]
 class WatchedCluster(Protocol):
     """What a watch needs of its owner. The calls have timeouts, and raise QuorumlogError."""
 
-    async def probe(self, address: str, topic: str) -> pb.Metadata:
-        """Ask a node for the metadata of ``topic``."""
+    async def probe(self, address: str) -> pb.Metadata:
+        """Ask a node for its metadata, without topics. No topic has the empty name."""
         ...
 
     def witnesses(self, partition: Partition | None, suspect: str) -> Sequence[str]:
@@ -94,8 +94,6 @@ class _Node:
         self._patient_until_s = 0.0
         self.is_cut_off = False
         self.avoided_until_s = 0.0
-        self.needs_topic = False
-        """Before release 0.5, a probe that names no topic may lack the permission."""
         self.probe: asyncio.Task[None] | None = None
         self.inquiry: asyncio.Task[None] | None = None
         self.inquiries = 0
@@ -248,12 +246,9 @@ class LeaderWatch:
             node.probe = self._tasks.start(self._probe(address, node), f"probe-{address}")
 
     async def _probe(self, address: str, node: _Node) -> None:
-        # No topic has the empty name, so the response is small.
-        topic = _topics_of(list(node.waits))[0] if node.needs_topic else ""
         try:
-            metadata = await self._cluster.probe(address, topic)
+            metadata = await self._cluster.probe(address)
         except QuorumlogError as error:
-            node.needs_topic |= isinstance(error, PermissionDenied)
             if error.is_answer:
                 node.heard()
         else:

@@ -17,7 +17,7 @@ from support.command_line import environment_for
 from support.forked_command import run_forked
 from support.s3_server import running_s3
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_3, RELEASE_0_8, environment_of
+from upgrade.release import RELEASE_0_3, RELEASE_0_8, accepting_older_nodes, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -134,6 +134,7 @@ def test_three_nodes_are_restored_from_s3_after_the_old_bucket_is_gone(tmp_path)
             wait_for("the removal", lambda: not objects_in(new_url), 60)
 
 
+@accepting_older_nodes()
 def test_backups_with_release_0_3_say_what_they_lack(tmp_path):
     (bucket := tmp_path / "bucket").mkdir()
     release = environment_of(RELEASE_0_3)

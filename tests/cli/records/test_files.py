@@ -129,8 +129,8 @@ def test_finished_grown_and_changed_files(client, path):
 def test_an_import_continues_after_each_lost_response(client, path, monkeypatch, options):
     commit = file_import.FileImport._commit
 
-    async def failing(self, entries, records, has_times, is_last):
-        await commit(self, entries, records, has_times, is_last)
+    async def failing(self, entries, records, is_last):
+        await commit(self, entries, records, is_last)
         if not is_last:
             raise OutcomeUnknown("lost")
 

@@ -267,21 +267,15 @@ def program_of_release_0_3(path):
 
 
 @pytest.mark.slow
-def test_the_node_of_release_0_3_serves_all_modes_and_its_copy_is_refused(tmp_path):
-    path, spare = tmp_path / "data", tmp_path / "spare"
-    with quorumlog.connect(path, mode="rw") as client:
-        with program_of_release_0_3(path) as put, quorumlog.connect(path, mode="ro") as reader:
-            put("old")
-            sell(client, "1")
-            assert reader.table("t").get("old")
-            with pytest.raises(quorumlog.PermissionDenied):
-                reader.table("t").put("new", b"")
-        assert not (path / "quorumlog.runs").exists()
-        copy(path, spare)
-        path.rename(tmp_path / "moved")
-        spare.rename(path)
-        wait_for("the end of the node", lambda: not is_served(tmp_path / "moved"))
-        assert_refuses(client, "replaced by a copy")
+def test_the_node_of_release_0_3_is_refused_in_all_modes(tmp_path):
+    with program_of_release_0_3(tmp_path) as put:
+        put("old")
+        for mode in ("ro", "rw"):
+            with (
+                quorumlog.connect(tmp_path, mode=mode) as client,
+                pytest.raises(quorumlog.NodeTooOld, match=r"runs release 0\.3"),
+            ):
+                client.table("t").get("old")
 
 
 @pytest.mark.slow

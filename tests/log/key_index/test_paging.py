@@ -12,10 +12,10 @@ from quorumlog.types import PAGE_BYTES
 class Key:
     """The records of one key. ``states`` has all that it has had."""
 
-    def __init__(self, count, *, page=3, names_end=True, value=b""):
+    def __init__(self, count, *, page=3, value=b""):
         self.records, self.states, self.reads = [], [], []
         self.between = lambda: None
-        self._page, self._names_end, self._value, self._offset = page, names_end, value, 0
+        self._page, self._value, self._offset = page, value, 0
         self.append(count)
 
     def append(self, count=1):
@@ -37,7 +37,7 @@ class Key:
             found = [each for each in self.records if each[3] >= read.version]
         limit = min(read.max_records, self._page)
         has_more = len(found) >= limit
-        has_end = has_more and self._names_end and not read.reverse
+        has_end = has_more and not read.reverse
         page = RecordPage(found[:limit], has_more, self.records[-1][1] + 1 if has_end else 0)
         self.between()
         return page
@@ -50,8 +50,7 @@ def versions(key, cursor):
     return found
 
 
-@pytest.mark.parametrize("names_end", [True, False])
-def test_all_records_are_of_one_moment(names_end):
+def test_all_records_are_of_one_moment():
     def change():
         if len(key.states) < 5 and rng.random() < 0.4:
             key.remove(rng.choice([1, rng.randrange(12), 99]))  # 99: the versions begin again
@@ -59,31 +58,28 @@ def test_all_records_are_of_one_moment(names_end):
 
     for seed in range(2000):
         rng = Random(seed)
-        key = Key(rng.randrange(12), names_end=names_end)
+        key = Key(rng.randrange(12))
         key.between = change
         assert KeyReads(key.read_page).all_records(b"k") in key.states, seed
 
 
-@pytest.mark.parametrize(("names_end", "reads"), [(True, 3), (False, 5)])
-def test_a_node_that_names_no_end_costs_two_more_reads(names_end, reads):
-    key = Key(9, names_end=names_end)
+def test_each_page_takes_one_read():
+    key = Key(9)
     assert versions(key, KeyCursor(b"k")) == list(range(9))
-    assert len(key.reads) == reads
+    assert len(key.reads) == 3
 
 
-@pytest.mark.parametrize("names_end", [True, False])
-def test_a_window_that_slides_after_each_read_is_read_without_a_gap(names_end):
-    key = Key(100, page=20, names_end=names_end)
+def test_a_window_that_slides_after_each_read_is_read_without_a_gap():
+    key = Key(100, page=20)
     key.between = lambda: (key.append(), key.remove(1))
     found = versions(key, KeyCursor(b"k"))
     assert len(found) >= 100
     assert found == list(range(found[0], found[-1] + 1))
 
 
-@pytest.mark.parametrize("names_end", [True, False])
 @pytest.mark.parametrize("lost", range(1, 8))
-def test_a_record_that_a_repair_has_lost_is_no_deletion(lost, names_end):
-    key = Key(9, names_end=names_end)
+def test_a_record_that_a_repair_has_lost_is_no_deletion(lost):
+    key = Key(9)
     del key.records[lost]
     assert versions(key, KeyCursor(b"k")) == [each for each in range(9) if each != lost]
 

@@ -13,7 +13,7 @@ from quorumlog import Client, RecordData
 from support.kafka_clients import CLIENTS, WAIT_S, each_client
 from support.stream_processors import needs_processor, processor_command
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_3, accepting_older_nodes, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(400)]
 
@@ -73,7 +73,7 @@ def upgraded(tmp_path_factory):
         [RecordData(b"1", b"b"), RecordData(b"3", b"x")],
         [RecordData(None, b"x"), RecordData(None, b"y")],
     ]
-    with running(tmp_path_factory.mktemp("node"), RELEASE_0_3) as node:
+    with accepting_older_nodes(), running(tmp_path_factory.mktemp("node"), RELEASE_0_3) as node:
         for topic in CLIENTS:
             node.client.create_topic(topic, cleanup="compact", config=AT_ONCE)
             offset = 0
@@ -140,6 +140,7 @@ def process(node, name, directory, *commands):
 @pytest.mark.parametrize(
     ("commit", "remaining"), [(None, [0, 4]), (RELEASE_0_3, [0])], ids=["now", "0.3"]
 )
+@accepting_older_nodes()
 def test_a_processor_restores_a_changelog_that_ended_in_tombstones(
     tmp_path, name, commit, remaining
 ):

@@ -13,7 +13,7 @@ from support.command_line import environment_for, succeed
 from support.forked_command import run_forked
 from support.s3_server import running_s3
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_3, accepting_older_nodes, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -85,7 +85,7 @@ def test_a_stream_is_erased_and_a_node_restored_from_an_earlier_backup_has_the_o
             return [each.message for each in problems if each.name == "ErasureStuck"]
 
         node, backup = node_in("old"), str(tmp_path / "backup")
-        with client_of(node, RELEASE_0_3) as client:
+        with accepting_older_nodes(), client_of(node, RELEASE_0_3) as client:
             client.create_topic("events", config={"key_index": True, "local_retention_ms": 200})
             store = client.event_store("events")
             for stream, text in (("person", "personal"), ("shop", "first"), ("shop", "last")):

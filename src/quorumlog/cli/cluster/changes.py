@@ -22,7 +22,6 @@ from quorumlog.cli.output import plural, print_json, print_line, print_note
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.errors import (
     InvalidArgument,
-    NodeTooOld,
     NotFound,
     PartitionOutOfRange,
     QuorumlogError,
@@ -185,10 +184,7 @@ async def _tell_apart(
 
 async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
     """Return the deleted topics that need ``node`` for the majority of a partition."""
-    try:
-        deleted = await client.list_topics(deleted=True)
-    except NodeTooOld:
-        return []  # such a cluster keeps none
+    deleted = await client.list_topics(deleted=True)
     if not deleted:
         return []
     info = await client.cluster_status()

@@ -51,8 +51,7 @@ def clients(context: CliContext, principal: str | None, limit: int) -> None:
 
 
 async def count_clients(client: "AsyncClient") -> int | None:
-    """Return the number of connections, or None if the node cannot tell, for example because it
-    runs an earlier release."""
+    """Return the number of connections, or None if the node cannot tell."""
     try:
         return (await client.list_clients(limit=0)).total
     except QuorumlogError:

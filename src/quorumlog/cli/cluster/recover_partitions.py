@@ -146,16 +146,10 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
 
 
 def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
-    if step.reuses_offsets:
-        yield (
-            f"{step.topic} has retention_records, so release 0.5 gives new records the offsets of "
-            "lost ones, and consumers skip them: remove that setting first"
-        )
-    else:
-        yield "offsets jump ahead by some billions, so that consumers miss no new record"
+    yield "offsets jump ahead by some billions, so that consumers miss no new record"
     yield (
         "transactional Kafka producers that have lost records may fail with a sequence error: "
-        "restart them. Other Kafka producers continue, if the leader is newer than release 0.6"
+        "restart them. Other Kafka producers continue"
     )
     if limit := step.removed_retention_records:
         command = command_line(
@@ -166,17 +160,11 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
             "skipped offsets and delete the surviving records. If no node will run 0.4 or earlier "
             f"again, restore the limit before the disks fill: `{command}`"
         )
-    if step.records_loss:
-        yield (
-            "event stores, projections and subscriptions that have read lost events stop with an "
-            "error, unless their client or the leader is older than release 0.6: restart them, "
-            "and rebuild their read models"
-        )
-    else:
-        yield (
-            "projections and subscriptions may not notice that they have read lost events: upgrade "
-            "all nodes to release 0.6 first, or rebuild their read models"
-        )
+    yield (
+        "event stores, projections and subscriptions that have read lost events stop with an "
+        "error, unless their client is older than release 0.6: restart them, and rebuild their "
+        "read models"
+    )
     yield (
         "checkpoints, fencing tokens and the versions of keys are rolled back with their records: "
         "stop the writers that were fenced, and restart those that remember a version"

@@ -253,7 +253,7 @@ class _Survey:
         """
         advice = "name the HTTP port of the node with --http"
         if not (address := node.http_address):
-            raise Unavailable(f"the node has no HTTP port, or runs a release before 0.3: {advice}")
+            raise Unavailable(f"the node has no HTTP port: {advice}")
         host, grpc_host = (parse_address("a node", each)[0] for each in (address, node.address))
         is_same_host = host == grpc_host or (is_loopback(host) and is_loopback(grpc_host))
         tls = self._tls if node.tls_mode == "require" else None

@@ -102,7 +102,6 @@ class CheckedFile:
     """The records and the bad rows of one file.
 
     Attributes:
-        has_times: whether a record has an event time.
         label: what precedes a message about this file: its name, if the command has several.
         content_key, path_key: its keys in the history. A pipe has no path.
         records: their number.
@@ -125,7 +124,6 @@ class CheckedFile:
         self.path_key: str | None = None
         self.records = 0
         self.bad_rows = 0
-        self.has_times = False
         self.sample: sample.Sample = ()
         self.known_hashes: set[bytes] = set()
         self.unit = "line"
@@ -224,7 +222,6 @@ class Check:
         hashes = [*map(sample.hash_of, accepted)]
         file.sample = sample.extended(file.sample, hashes)
         file.known_hashes |= self._known_hashes.intersection(hashes)
-        file.has_times |= any(record.timestamp is not None for record in accepted)
         file.unit = block.unit
         file.excerpt = block.excerpt
 

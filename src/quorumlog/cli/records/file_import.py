@@ -65,7 +65,7 @@ class FileImport:
             entries: dict[str, str] = {}
             for entry in unfinished[start : start + MAX_OPERATIONS]:
                 entries |= entry
-            await self._commit(entries, [], has_times=False, is_last=True)
+            await self._commit(entries, [], is_last=True)
 
     async def _append(self, step: Step, finishes: bool) -> Progress:
         """Append the rest of one file, and return its progress. With ``finishes``, the last
@@ -81,15 +81,11 @@ class FileImport:
             is_last = finishes and batch.progress.records == file.records
             progress = batch.progress._replace(is_finished=is_last)
             entries = about_file | progress_entry(step.id, progress)
-            await self._commit(entries, batch.records, file.has_times, is_last)
+            await self._commit(entries, batch.records, is_last)
         return progress
 
     async def _commit(
-        self,
-        entries: Mapping[str, str],
-        records: Sequence[_Record],
-        has_times: bool,
-        is_last: bool,
+        self, entries: Mapping[str, str], records: Sequence[_Record], is_last: bool
     ) -> None:
         """Append ``records`` and store ``entries``, in one transaction.
 
@@ -97,7 +93,7 @@ class FileImport:
         still on their way, this waits for them.
         """
         transaction = self._history.transaction(entries)
-        transaction._append_encoded(self._topic, records, has_times)
+        transaction._append_encoded(self._topic, records)
         # If the command is interrupted during the commit, its report must say that the outcome
         # is unknown.
         self._tally.is_in_doubt = True

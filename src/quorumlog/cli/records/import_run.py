@@ -84,9 +84,6 @@ class ImportRun:
         check = Check(client._table_calls.routes, target, keeps_bad_rows, samples)
         with tempfile.TemporaryFile(buffering=0) as temporary_file:
             files = [await self._checked(file, check, temporary_file) for file in self._files]
-            if any(file.has_times for file in files) and self._history is not None:
-                timeout_s = request.context.timeout_s
-                await client._leader_calls.require_event_times(request.topic, timeout_s)
             self.waiting = [file.input.name for file in files if file.has_waiting_line]
             steps = self._plan(files)
             appends_all = request.again or (request.snapshot and not request.skip_records)

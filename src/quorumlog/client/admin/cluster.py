@@ -17,6 +17,7 @@ from quorumlog._base.runtime.tasks import gather
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.node_release import check_release
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
@@ -390,7 +391,7 @@ class AdminClient:
         try:
             topic = await describe()
         except UnknownTopic:
-            # A node before release 0.7 may be behind. One that knows the topic gets the next call.
+            # This drops the topic from the cache, and tells whether a restore has lost it.
             await self._leader_calls.identify(name, self._request_timeout_s)
             topic = await describe()
         return topic
@@ -422,6 +423,8 @@ class AdminClient:
         first = await self._nodes.call(
             ADMIN_SERVICE + "Status", request, pb.ClusterStatus, self._request_timeout_s
         )
+        address = next((it.address for it in first.nodes if it.id == first.node_id), first.node_id)
+        check_release(address, first.version)
         info = status_of(first)
         if info.has_majority and not info.partitions_unknown:
             return info
@@ -459,7 +462,6 @@ class AdminClient:
 
         Raises:
             NotFound: there is no such node.
-            NodeTooOld: only nodes of release 0.1 answer.
         """
         from quorumlog.client.admin.models import stop_info
 
@@ -473,9 +475,6 @@ class AdminClient:
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
-
-        Raises:
-            NodeTooOld: only nodes before release 0.3 answer.
         """
         from quorumlog.client.admin.models import balance_info
 

@@ -2,8 +2,7 @@
 
 A *problem* has a name, a severity, a message, and the action that an operator should take. Nodes
 report those that only they can see, such as a full disk. Others follow from the status itself, such
-as a node that is down. The client finds these with ``CONDITIONS``, so that it also shows them for
-nodes of earlier releases.
+as a node that is down. The client finds these with ``CONDITIONS``.
 
 ``status.reporting_nodes`` has the ids of the nodes whose own problems are in the status.
 ``info.node_id`` is the node that has answered the client. A *worker* is one process of a node that
@@ -18,13 +17,10 @@ from quorumlog._base.quoting import command_line
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.releases import release_of
 
 MAX_CLOSED: Final = 5
 """This number of closed replicas get a problem each. The others are only counted."""
 
-_FIRST_WITH_REPORTS: Final = (0, 3)
-"""The first release whose nodes report their problems."""
 _RUNNING: Final = ("alive", "suspect")
 
 
@@ -139,7 +135,7 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
             continue
         if node.state not in _RUNNING:
             yield _not_running(node, info)
-        elif status.reporting_nodes and not _is_old(node) and not node.unreachable:
+        elif status.reporting_nodes and not node.unreachable:
             yield _Finding(
                 f"{_name(node)} does not respond to {_name_of(info, info.node_id)}, so its "
                 "problems are unknown",
@@ -186,22 +182,13 @@ def _workers_down(node: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding
 def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     """Find what the status cannot show, so that an empty list is not taken for a
     healthy cluster."""
-    # If the node that answers is too old, it has not asked any node for its problems.
-    has_asked = bool(status.reporting_nodes)
-    for node in _without_report(info, status):
-        if has_asked:
-            is_old = _is_old(node)
-            unreported = "its problems"
-        else:
-            is_old = node.id == info.node_id
-            unreported = "the problems of any node"
-        if is_old and node.state in _RUNNING:
-            yield _Finding(
-                f"{_name(node)} runs release {node.version}, which does not report {unreported}, "
-                "such as a full disk",
-                "Upgrade it. Until then, see the logs and metrics.",
-                node.id,
-            )
+    if not status.reporting_nodes:
+        yield _Finding(
+            f"{_name_of(info, info.node_id)} does not report the problems of any node, such as a "
+            "full disk",
+            "Ask another node, or see the logs and metrics.",
+            info.node_id,
+        )
     for node in info.nodes:
         if node.claimed_by:
             yield _Finding(
@@ -255,11 +242,6 @@ def _without_report(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[Nod
     """Yield the nodes whose own problems are not in the status, except for removed nodes."""
     reporting = set(status.reporting_nodes)
     return (node for node in info.nodes if node.id not in reporting and node.standing != "removed")
-
-
-def _is_old(node: NodeInfo) -> bool:
-    """Whether the node runs a release that cannot report its problems."""
-    return bool(node.version) and release_of(node.version) < _FIRST_WITH_REPORTS
 
 
 def _partitions_have(count: int) -> str:

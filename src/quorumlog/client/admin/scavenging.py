@@ -117,7 +117,7 @@ class TopicScavenge:
         """A partition that is unavailable gets an error in the report, and the others continue.
 
         Raises:
-            UnknownTopic, InvalidArgument, PermissionDenied, NodeTooOld
+            UnknownTopic, InvalidArgument, PermissionDenied
         """
         report = self.report
         topic = await self._add_partitions(report.topic)

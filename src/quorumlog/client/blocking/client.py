@@ -562,7 +562,6 @@ class Client(Coordinator):
 
         Raises:
             NotFound: there is no such node.
-            NodeTooOld: only nodes of release 0.1 answer.
         """
         return self._background.run(
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
@@ -572,9 +571,6 @@ class Client(Coordinator):
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
-
-        Raises:
-            NodeTooOld: only nodes before release 0.3 answer.
         """
         return self._background.run(self._client.plan_balance())
 
@@ -768,7 +764,7 @@ class Client(Coordinator):
             InvalidArgument: the topic has cleanup ``delete``, or is a table.
             Unavailable: deleted records may remain: a replica does not respond, or no record
                 follows a truncation yet. All others are removed.
-            UnknownTopic, NodeTooOld, TimedOut
+            UnknownTopic, TimedOut
         """
         self._background.run(self._client.scavenge_topic(name, timeout_s=timeout_s))
 
@@ -1175,8 +1171,7 @@ class Client(Coordinator):
         """Return the offsets that recoveries and repairs have given up at the partition's end.
 
         Consumers pass them as they pass compacted records. A program that has processed a record
-        in one of these ranges has seen history that the partition no longer has. Nodes before
-        release 0.6 neither record nor report any.
+        in one of these ranges has seen history that the partition no longer has.
         """
         return self._background.run(self._client.lost_offsets(topic, partition))
 
@@ -1222,7 +1217,6 @@ class Client(Coordinator):
 
         Raises:
             StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
-            NodeTooOld: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.

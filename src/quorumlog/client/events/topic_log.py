@@ -29,7 +29,7 @@ from quorumlog.errors import (
     PermissionDenied,
     UnknownTopic,
 )
-from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyRead, RecordPage
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
@@ -87,7 +87,6 @@ class AsyncTopicLog:
             stamped = span.stamp_all(records)
             append = await calls.encode(self._topic, stamped, conditions, self._fencing_token)
             if unless is not None:
-                await self._keyed.reads.require_queries(self._topic)
                 unless.add_to(append.request.unless)
             if conditions or unless is not None:
                 append.request.seen_offsets.extend(self._seen.highest())
@@ -104,8 +103,6 @@ class AsyncTopicLog:
         if self._read_key_now is not None and not is_in_loop():
             page = self._read_key_now(self._topic, EVENT_PARTITION, topic_id, read, seen)
         if page is None:
-            if not calls.limits_bytes and read.version == 0:  # the sizes are not known yet
-                read = read._replace(max_records=min(read.max_records, FIRST_PAGE_RECORDS))
             page = await calls.read(self._topic, EVENT_PARTITION, topic_id, read, seen)
         if page.records:
             _, newest_offset, _, _ = page.records[0 if read.reverse else -1]
@@ -113,13 +110,12 @@ class AsyncTopicLog:
         return page
 
     async def _read_query(self, read: QueryRead) -> QueryPage:
-        """Raises as :meth:`_read_page`, and NodeTooOld."""
+        """Raises as :meth:`_read_page`."""
         topic_id = parse_topic_id(await self._open())
         calls, seen, page = self._keyed.reads, self._seen.highest(), None
         if self._read_key_now is not None and not is_in_loop():
             page = self._read_key_now(self._topic, EVENT_PARTITION, topic_id, read, seen)
         if page is None:
-            await calls.require_queries(self._topic)
             page = await calls.read(self._topic, EVENT_PARTITION, topic_id, read, seen)
         if page.records:
             _, newest_offset, _, _ = page.records[0 if read.reverse else -1]

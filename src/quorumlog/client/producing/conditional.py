@@ -12,7 +12,7 @@ from quorumlog.client.client_state import token_field
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.producing.accumulator import ProducerIdentity
-from quorumlog.client.producing.encoding import encode_within_limit, has_event_times
+from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
@@ -113,8 +113,6 @@ class ConditionalAppends:
                     if expected_id or loop.time() >= deadline_s:
                         raise
                     continue
-                if not self._routes.keeps_event_times and has_event_times(records):
-                    self._routes.warn_of_event_times(topic)
                 return appended
 
     async def _append_next(

@@ -191,9 +191,5 @@ class TableOfIds(ClusterTable):
         super().__init__(calls, name)
         self._layouts = {topic: layout}
 
-    async def topic(
-        self, name: str, *, is_cached: bool, has_times: bool = False
-    ) -> tuple[int, int]:
-        if has_times:
-            await self._calls.leader_calls.require_event_times(name, self.timeout_s)
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
         return self._layouts.get(name) or await super().topic(name, is_cached=is_cached)

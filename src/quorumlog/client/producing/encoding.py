@@ -14,7 +14,7 @@ from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH
 from quorumlog.log.format.records import record_data
-from quorumlog.types import MAX_RECORD_BYTES, RecordData, RecordLike, V
+from quorumlog.types import MAX_RECORD_BYTES, RecordLike, V
 from quorumlog.types import ValueItem as ValueItem
 
 T = TypeVar("T")
@@ -50,10 +50,6 @@ def key_of(item: RecordLike) -> bytes | None:
     if key is None or isinstance(key, bytes):
         return key
     return as_bytes("a key", key)
-
-
-def has_event_times(items: Iterable[RecordLike]) -> bool:
-    return any(isinstance(each, RecordData) and each.timestamp is not None for each in items)
 
 
 async def encode_within_limit(routes: Routes, topic: str, encode: Callable[[int], T]) -> T:

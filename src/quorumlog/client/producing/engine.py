@@ -27,7 +27,6 @@ from quorumlog.client.producing.callbacks import CallbackOutput, OnDelivery
 from quorumlog.client.producing.encoding import (
     Chunk,
     encode_within_limit,
-    has_event_times,
     split_chunks,
 )
 from quorumlog.client.producing.identities import Identities
@@ -180,8 +179,6 @@ class ProducerEngine:
             return None
         if buffer.size_bytes + other_bytes + len(record) > buffer.limit_bytes:
             return None
-        if timestamp is not None:
-            self.services.routes.warn_of_event_times(self.topic)
         return record
 
     def attribute(
@@ -259,8 +256,6 @@ class ProducerEngine:
             else:
                 record = encode(self._record_limit_bytes)
             await self._prepare(partition, has_key=key is not None)
-            if timestamp is not None:
-                routes.warn_of_event_times(self.topic)
             # The buffer calls `add` in any context.
             outputs, task = current_outputs.get(), asyncio.current_task()
 
@@ -307,8 +302,6 @@ class ProducerEngine:
     ) -> list[tuple[int | None, Chunk]]:
         """Encode ``items``. Returns each chunk with its partition; None means any."""
         await self._prepare(partition, has_key=True)
-        if not self.services.routes.keeps_event_times and has_event_times(items):
-            self.services.routes.warn_of_event_times(self.topic)
         groups = self.placement.grouped(items, partition)
         batch_limit = self._batch_limit
 

@@ -397,9 +397,6 @@ class PartitionSender:
                 self._fail_batches(self.queue.give_up_first(error))
             else:
                 self.queue.reset_producer_id()
-            # Another reason: the topic was created again, and its leader runs release 0.1, which
-            # does not check ids.
-            self._services.routes.forget(self._topic)
             self._connect(self._backoff.next_s())
         elif isinstance(error, RecordTooLarge) and self.queue.split_first():
             # The other records of the batch are sent without the one that is too large.

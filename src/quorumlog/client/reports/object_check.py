@@ -23,7 +23,7 @@ from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import cluster_info
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
-from quorumlog.errors import NodeTooOld, QuorumlogError
+from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 if TYPE_CHECKING:
@@ -195,7 +195,7 @@ class _Check:
                 while await self._ask_once(node, some):
                     self._progress_s = asyncio.get_running_loop().time()
             except QuorumlogError as error:
-                if not can_retry(error) and not isinstance(error, NodeTooOld):
+                if not can_retry(error):
                     raise
                 for group in self._unfinished.keys() & groups:
                     self._unfinished[group].obstacle = f"{_UNCLAIMED} ({error})"

@@ -16,7 +16,7 @@ from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.admin.models import ClusterInfo, NodeInfo
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
-from quorumlog.errors import InvalidArgument, NodeTooOld, QuorumlogError
+from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import METADATA_GROUP
 
@@ -153,7 +153,7 @@ class ClusterScrub:
         except TimeoutError:
             result.error = f"it has not responded for {silence_s:g} s"
         except QuorumlogError as error:
-            if not can_retry(error) and not isinstance(error, NodeTooOld):
+            if not can_retry(error):
                 raise
             result.error = str(error)
 

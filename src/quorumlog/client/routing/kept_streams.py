@@ -19,20 +19,13 @@ from quorumlog.client.transport import (
     Stream,
     wait_open,
 )
-from quorumlog.errors import NodeTooOld, OutcomeUnknown, Unavailable
+from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.protocol.doubt import not_sent
 
-_OFFERED: Final = frozenset(
-    LOG_SERVICE + name for name in ("AppendKeyed", "AppendKeyedGroup", "ReadKey")
-)
-"""Release 0.2 has these methods without their streams, so a response has to offer the stream. Just
-trying it is not safe: gRPC may lose the refusal, which would leave a write in doubt."""
-
 _WRITE: Final = TABLES_SERVICE + "Write"
+_KEYED: Final = [LOG_SERVICE + name for name in ("AppendKeyed", "AppendKeyedGroup", "ReadKey")]
 
-STREAMS: Final = {
-    method: f"{method}Stream" for method in (TABLES_SERVICE + "Get", _WRITE, *sorted(_OFFERED))
-}
+STREAMS: Final = {method: f"{method}Stream" for method in (TABLES_SERVICE + "Get", _WRITE, *_KEYED)}
 """The unary methods that also exist as a stream of requests with one response each."""
 
 _MAX_IDLE: Final = 8
@@ -49,8 +42,6 @@ class KeptStreams:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._idle: dict[str, list[Stream[Any]]] = {use: [] for use in (*STREAMS, _RENEWALS)}
-        self._unary = set(_OFFERED)
-        """The methods whose streams the node has not offered since the last broken stream."""
 
     async def call(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
@@ -63,11 +54,6 @@ class KeptStreams:
         idle = kept or self._idle[method]
         if idle and idle[-1].has_ended:
             self.close()  # a request on that stream would be in doubt, although no node gets it
-        if method in self._unary:
-            answer = await self._connection.unary(method, request, response_type, timeout_s)
-            if answer.has_stream:  # type: ignore[attr-defined]  # all of _OFFERED have the field
-                self._unary.discard(method)
-            return answer
         is_open = bool(idle)
         stream = idle.pop() if idle else self._connection.stream(STREAMS[method], response_type)
         try:
@@ -81,17 +67,12 @@ class KeptStreams:
                 raise Unavailable("the node has ended the call without a response")
         except BaseException as error:
             stream.cancel()
-            if isinstance(error, Unavailable | TimeoutError | NodeTooOld) and not is_overload(
-                error
-            ):
+            if isinstance(error, Unavailable | TimeoutError) and not is_overload(error):
                 self.close()  # the others are probably broken too
             if isinstance(error, TimeoutError):
                 if not is_open:
                     raise not_sent("the node has not accepted a connection") from None
                 raise OutcomeUnknown("the node has not responded") from None
-            if isinstance(error, NodeTooOld) and method in _OFFERED:
-                # The node has gone back to an older release. After `close`, this is a unary call.
-                return await self.call(method, request, response_type, timeout_s)
             raise
         if len(kept) < _MAX_IDLE and not stream.has_ended:
             kept.append(stream)
@@ -100,9 +81,7 @@ class KeptStreams:
         return response
 
     def close(self) -> None:
-        """End the streams that are not in use. Later calls still work. The node may come back with
-        an older release, so it has to offer the streams of ``_OFFERED`` again."""
-        self._unary.update(_OFFERED)
+        """End the streams that are not in use. Later calls still work."""
         for idle in self._idle.values():
             while idle:
                 idle.pop().cancel()

@@ -36,7 +36,6 @@ from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import (
     Corrupt,
-    NodeTooOld,
     NotFound,
     OutcomeUnknown,
     QuorumlogError,
@@ -49,7 +48,6 @@ from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from quorumlog.protocol.leader_search import BACKOFF_S, LeaderSearch
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.names import SHARED_GROUPS
-from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.types import MAX_LISTED_PARTITIONS
 
@@ -305,9 +303,9 @@ class LeaderCalls:
         """Return the response for each partition, in the order of ``questions``.
 
         Partitions with the same leader and the same question share a call of ``ask``, which gets
-        the first of them and the others. The response leaves out those that have failed, and an
-        older node answers only for the first one. Each missing partition then gets a call of its
-        own, which finds its leader or raises its error.
+        the first of them and the others. The response leaves out those that have failed or do not
+        fit. Each missing partition then gets a call of its own, which finds its leader or raises
+        its error.
         """
         found: dict[int, _ListedT] = {}
 
@@ -336,19 +334,6 @@ class LeaderCalls:
     async def topic_id(self, topic: str, timeout_s: float) -> TopicId:
         """Return the id of the topic, from the cache if possible. Raises as :meth:`identify`."""
         return self._routes.topic_id(topic) or (await self.identify(topic, timeout_s)).id
-
-    async def require_event_times(self, topic: str, timeout_s: float) -> None:
-        """Raise NodeTooOld below feature level 0.3. Nodes of release 0.2 drop event times when they
-        deliver a transaction, or read by key."""
-        problem = f"{EVENT_TIME_IN_CALL}: upgrade every node to release 0.3 or later"
-        await self.require_level_0_3(topic, timeout_s, problem)
-
-    async def require_level_0_3(self, topic: str, timeout_s: float, problem: str) -> None:
-        """From this feature level on, no node ignores a field of a request."""
-        if not self._routes.keeps_event_times:
-            await self.identify(topic, timeout_s)
-        if not self._routes.keeps_event_times:
-            raise NodeTooOld(f"{problem}, then run `quorumlog cluster raise-level`")
 
     async def identify(self, topic: str, timeout_s: float) -> TopicLayout:
         """Ask the cluster for the layout of the topic that has this name now.

@@ -216,15 +216,12 @@ class NodePath:
         if server not in self._relays:
             self._relays[server] = self._connector.connect_through(server, self._address)
         try:
-            metadata = await self._ask(self._relays[server], server)
+            await self._ask(self._relays[server], server)
         except (OutcomeUnknown, Closed):
             await self._close_relay(server)
             return not_sent(f"{self._address} does not respond through {server}")
         except QuorumlogError as error:
             return copy(error)
-        if not metadata.responder:
-            await self._close_relay(server)
-            return not_sent(f"{server} cannot relay calls before release 0.6")
         if self._known() is None:
             if not self._server:
                 _log.debug("calls_relayed", address=self._address, server=server)

@@ -17,6 +17,7 @@ from quorumlog._shared.net.addresses import parse_address
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.loop_clock import LoopClock
+from quorumlog.client.routing.node_release import check_listed_nodes
 from quorumlog.client.routing.retry import Outages, Patience, can_retry, gave_up, naming
 from quorumlog.client.transport import (
     AddressedConnector,
@@ -132,11 +133,6 @@ class Nodes:
         self._closed = False
 
     @property
-    def known(self) -> int:
-        """The number of nodes that the cluster lists; 0 before the first metadata."""
-        return len(self._addresses)
-
-    @property
     def servers(self) -> Sequence[str]:
         """The servers that the user named."""
         return self._servers
@@ -225,7 +221,10 @@ class Nodes:
             self._preferred, self._answered = first, True
 
     async def check_cluster(self, address: str, metadata: pb.Metadata) -> None:
-        """Call this before ``metadata`` is used. Raises as :meth:`OneCluster.check`."""
+        """Call this before ``metadata`` is used. Raises as :meth:`OneCluster.check`, and
+        NodeTooOld."""
+        limit_s = self.patience.limit_s()
+        await check_listed_nodes(address, self.connection(address), metadata, limit_s)
         if self._cluster is None:
             return
         if self._cluster.id not in ("", metadata.cluster_id):

@@ -20,9 +20,7 @@ from quorumlog.client.routing.retry import Patience
 from quorumlog.client.transport import ADMIN_SERVICE, Connection
 from quorumlog.errors import (
     OutcomeUnknown,
-    PermissionDenied,
     QuorumlogError,
-    Unauthenticated,
     Unavailable,
     WrongCluster,
 )
@@ -190,16 +188,10 @@ class OneCluster:
 
 
 async def ask_cluster(connection: Connection, timeout_s: float) -> pb.Metadata:
-    """Return the metadata of a node, without topics if possible."""
-    try:
-        # No topic has the empty name. Without a name, the node would describe all topics.
-        request = pb.MetadataRequest(topics=[""])
-        return await connection.unary(GET_METADATA, request, pb.Metadata, timeout_s)
-    except Unauthenticated:
-        raise
-    except PermissionDenied:
-        # Before release 0.5, even that name needs a permission.
-        return await connection.unary(GET_METADATA, pb.MetadataRequest(), pb.Metadata, timeout_s)
+    """Return the metadata of a node, without topics."""
+    # No topic has the empty name. Without a name, the node would describe all topics.
+    request = pb.MetadataRequest(topics=[""])
+    return await connection.unary(GET_METADATA, request, pb.Metadata, timeout_s)
 
 
 def _without_replaced(answers: Mapping[str, pb.Metadata]) -> dict[str, pb.Metadata]:

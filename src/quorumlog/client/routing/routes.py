@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from quorumlog._base.runtime.calling_thread import client_time_s, enter_loop
-from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.tasks import Tasks
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, is_from_leader
@@ -37,7 +36,6 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, elected_leaders
-from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
@@ -54,14 +52,8 @@ LAYOUT_AGE_S: Final = 5.0
 """A producer chooses the partition of a key by a number of partitions that a node has confirmed
 within twice this time."""
 
-_log = get_logger(__name__)
-
 _GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 _MAX_UINT32: Final = (1 << 32) - 1
-
-UNKNOWN_TOPIC_RETRY_S: Final = 0.15
-"""Nodes before release 0.7 that do not know a topic are asked again after this time: they receive a
-new topic with the next heartbeat, after its creation has returned."""
 
 UNREACHED_S: Final = 0.25
 """For this time after a failed connection to a node, other replicas are preferred."""
@@ -118,9 +110,6 @@ class Routes:
         self._cluster_id = ""
         self._backup_ms: int | None = None
         """The time of the backup from which the cluster was restored."""
-        self.keeps_event_times = False
-        """Whether the cluster is known to have feature level 0.3."""
-        self._has_warned_of_times = False
         self.watch_if_useful()
 
     async def identify(self, topic: str) -> TopicLayout:
@@ -158,17 +147,6 @@ class Routes:
             with suppress(QuorumlogError):
                 await self.refresh(topic)
         return self._max_record_bytes
-
-    def warn_of_event_times(self, topic: str) -> None:
-        """Log once that a record with an event time goes to a cluster below feature level 0.3."""
-        if not (self.keeps_event_times or self._has_warned_of_times):
-            self._has_warned_of_times = True
-            _log.warning(
-                "event_times_sent_below_level",
-                topic=topic,
-                hint="nodes before release 0.3 store event times, but omit them from dead "
-                "letters, reads by key, HTTP and Records/Read: raise the feature level",
-            )
 
     async def leader(
         self,
@@ -273,11 +251,11 @@ class Routes:
         if self._nodes.watch is None and len(self._nodes.addresses) > 1:
             self._nodes.watch = LeaderWatch(self, self._tasks)
 
-    async def probe(self, address: str, topic: str) -> pb.Metadata:
+    async def probe(self, address: str) -> pb.Metadata:
         # Not `call_once`: a probe is no reason to prefer a node, and no request for the metrics.
         return await self._nodes.connection(address).unary(
             _GET_METADATA,
-            pb.MetadataRequest(topics=[topic]),
+            pb.MetadataRequest(topics=[""]),
             pb.Metadata,
             self._nodes.patience.limit_s(),
         )
@@ -339,8 +317,6 @@ class Routes:
     def _learn_cluster(self, metadata: pb.Metadata) -> None:
         restored = metadata.restored
         self._backup_ms = restored.backup_ms if metadata.HasField("restored") else None
-        if not self.keeps_event_times or self._cluster_id != metadata.cluster_id:
-            self.keeps_event_times = release_of(metadata.feature_level) >= (0, 3)
         self._cluster_id = metadata.cluster_id
 
     def _unknown(self, topic: str) -> UnknownTopic:
@@ -446,30 +422,19 @@ class Routes:
             self._refreshing.pop(topic, None)
 
     async def _fetch_metadata(
-        self, topic: str, avoid: str | None, min_partitions: int = 1, *, asks_leader: bool = False
+        self, topic: str, avoid: str | None, min_partitions: int = 1
     ) -> _Topic | QuorumlogError:
         """Ask one node after the other, until one knows ``topic`` with ``min_partitions``, or
-        confirms that its metadata is current.
-
-        Nodes before release 0.7 confirm nothing. If they are the majority and lack the topic, a
-        second round decides, which ``asks_leader``: the metadata's leader learns of a topic first.
-        """
-        unknown = 0
-        leader: str | None = None
+        confirms that its metadata is current."""
         last_error: QuorumlogError = Unavailable("no server is known")
         unconfirmed: Unavailable | None = None
         tried: set[str] = set()
         while candidates := [item for item in self._nodes.candidates() if item not in tried]:
             address = next((item for item in candidates if item != avoid), candidates[0])
-            if leader is not None and leader in candidates:
-                address = leader
-            elif unknown * 2 > self._nodes.known:
-                break
             tried.add(address)
-            # No other node can answer for the metadata's leader, or for the last resort.
-            stays = address == leader or self._nodes.is_silent(address)
             try:
-                async with self._nodes.at_any(address, stays=stays):
+                # A silent node is the last resort.
+                async with self._nodes.at_any(address, stays=self._nodes.is_silent(address)):
                     metadata = await self._ask(address, [topic], min_partitions)
             except QuorumlogError as error:
                 if not can_retry(error):
@@ -479,22 +444,13 @@ class Routes:
             found = next((each for each in metadata.topics if each.name == topic), None)
             if metadata.HasField("is_current") and not metadata.is_current:
                 unconfirmed = _unconfirmed(topic, address)
-            elif found is not None:
-                if self._learn(metadata.cluster_id, found):
-                    return self._topics[topic]
-                last_error = Unavailable(f"{address} does not know the new {topic!r} yet")
-            elif metadata.is_current:
+            elif found is None:
                 return self._unknown(topic)
+            elif self._learn(metadata.cluster_id, found):
+                return self._topics[topic]
             else:
-                unknown += self._counts(address)
-            if asks_leader:
-                leader = self._nodes.address_of(metadata.leader) or leader
-        if unknown * 2 <= self._nodes.known:
-            return self._nodes.exhausted(unconfirmed or last_error)
-        if asks_leader or self._nodes.known == 1:
-            return self._unknown(topic)
-        await asyncio.sleep(UNKNOWN_TOPIC_RETRY_S)
-        return await self._fetch_metadata(topic, avoid, min_partitions, asks_leader=True)
+                last_error = Unavailable(f"{address} does not know the new {topic!r} yet")
+        return self._nodes.exhausted(unconfirmed or last_error)
 
     async def _ask(
         self, address: str, topics: Sequence[str], min_partitions: int = 0
@@ -507,21 +463,13 @@ class Routes:
         if not metadata.nodes:
             raise Unavailable(f"{address} has not joined its cluster yet")
         await self._nodes.check_cluster(address, metadata)
-        # Gossip remembers removed nodes for some time. They must not count for the majority.
+        # Gossip remembers removed nodes for some time.
         members = (node for node in metadata.nodes if node.standing != "removed")
         self._nodes.learn({node.id: node.address for node in members})
         self.watch_if_useful()
         self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
         self._learn_cluster(metadata)
         return metadata
-
-    def _counts(self, address: str) -> bool:
-        """Whether a response from ``address`` counts for the majority.
-
-        An address that the cluster does not list may belong to a node that has another address
-        there, and would count twice.
-        """
-        return self._nodes.known == 1 or self._nodes.is_node(address)
 
 
 def _unconfirmed(topic: str, address: str) -> Unavailable:

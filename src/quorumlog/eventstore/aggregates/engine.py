@@ -291,8 +291,8 @@ class Engine(Generic[S]):
         """Return the result for a repeated command, or None if no command with this id has
         appended.
 
-        Nodes before 0.8 cannot look up an id. But an append checks ids before conditions. So this
-        sends a probe with the id of the first event, and a condition that is never met.
+        An append checks ids before conditions, and against the very end of the log. So this sends
+        a probe with the id of the first event, and a condition that is never met.
         """
         if command.id is None:
             return None

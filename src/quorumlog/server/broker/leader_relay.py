@@ -87,8 +87,8 @@ class _WatchedPeers:
         self._broker = broker
         self._calls = calls
 
-    async def probe(self, address: str, topic: str) -> pb.Metadata:
-        return await self._ask(address, [topic])
+    async def probe(self, address: str) -> pb.Metadata:
+        return await self._ask(address, [""])
 
     def witnesses(self, partition: Partition | None, suspect: str) -> list[str]:
         try:

@@ -275,7 +275,6 @@ def test_a_node_that_does_not_report_is_not_healthy_unless_it_was_removed():
     assert names_in() == []
     assert names_in(reporting_nodes=["a"]) == [("NodeDown", "b")]
     assert names_in({"state": "failed"}, reporting_nodes=["a"]) == [("NodeDown", "b")]
-    assert names_in({"version": "0.2.0"}, reporting_nodes=["a"]) == [("ProblemsUnknown", "b")]
     assert names_in({"standing": "removed", "state": "failed"}, reporting_nodes=["a"]) == []
     assert names_in(reporting_nodes=[]) == [("ProblemsUnknown", "a")]
     assert names_in(partitions_unknown=1) == [("ProblemsUnknown", "")]

@@ -1,1 +1,0 @@
-"""What exists only for released programs, data and nodes."""
