@@ -799,16 +799,16 @@ class Member(Generic[V]):
         offered, self._offered = self._offered, {}
         self._knows_assignment = True
         # Those that have waited longest come first, so that short runs get to all partitions.
-        turns = sorted(offered.values(), key=lambda each: each.served)
-        for owned in turns:
+        in_order = sorted(offered.values(), key=lambda each: each.served)
+        for owned in in_order:
             self._owned[owned.place] = owned
             self._unchecked[owned] = None
             self._readers.add(owned.reader)
             self.wakeup.streams.note_assigned(owned.place, owned.committed)
             self._read(owned)
         # Otherwise the partition whose first fetch returns first would win, whatever the order.
-        if turns[0].served < turns[-1].served:
-            self.wakeup.head_start.offer(turns[0].reader, turns[0].served)
+        if in_order[0].served < in_order[-1].served:
+            self.wakeup.head_start.offer(in_order[0].reader, in_order[0].served)
         if paused := self._early_pauses.intersection(offered):
             self._early_pauses -= paused
             self._readers.set_paused(paused, True)
@@ -889,7 +889,7 @@ class Member(Generic[V]):
         if not is_paused:
             self._early_pauses = {each for each in self._early_pauses if not is_chosen(each)}
         elif topic is None and partition is not None and not self._has_begun:
-            # As without a group. Released programs may rely on the other forms being ignored.
+            # As without a group, `pause(partition)` works before the first read.
             layout = self._layouts.get(self.options.topic)
             if layout is not None and partition not in range(layout.partitions):
                 raise InvalidArgument(f"topic {self.options.topic!r} has no partition {partition}")
