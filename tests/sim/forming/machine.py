@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import grpc
 
+from quorumlog import __version__
 from quorumlog._base.ports import Member, Membership, MemberState
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.peers.streams import GrpcPeers
@@ -297,7 +298,7 @@ class Machine:
             "cluster": identity.cluster_id,
             "rpc": self.address,
             "expect": str(self.expect),
-            "ver": "0",
+            "ver": __version__,
         }
 
     def accepted_proposal(self, proposal: peer_pb2.BootstrapProposal) -> None:
