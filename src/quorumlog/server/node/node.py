@@ -73,7 +73,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.protocol.releases import is_older_peer, level_text, older_peer_text
+from quorumlog.protocol.releases import is_older_peer, level_text, older_peer_text, release_of
 from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
@@ -960,9 +960,11 @@ class Node:
     def _release_of(self, node: NodeId) -> str:
         """Return the release of another node, or empty if it is not known. Gossip comes first,
         because the metadata has only the release with which the node last took part."""
-        for member in self._controller.gossip.claims().get(node, ()):
-            if member.state in RUNNING:
-                return member.tags.get("ver", "")
+        claims = self._controller.gossip.claims().get(node, ())
+        releases = [member.tags.get("ver", "") for member in claims if member.state in RUNNING]
+        if releases:
+            # A node that was upgraded under another name is in gossip twice for a moment.
+            return max(releases, key=release_of)
         registered = self._controller.metadata.node(node)
         return registered.version if registered else ""
 
