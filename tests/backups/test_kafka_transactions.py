@@ -458,7 +458,7 @@ def test_a_verified_topic_is_restored_below_level_0_4():
         search = await DamageSearch.begin(site.archive)
         await search.verify(manifest)
         assert search.known_damage(manifest) == {}
-        with patch.object(MetadataState, "level", LEVEL_0_3):
+        with patch.object(MetadataState, "has_level", lambda _, level: level <= LEVEL_0_3):
             restored, found = await restored_topic(site, "copy")
         assert (restored.notes, load.faults(found, load.ended)) == ([], [])
 

@@ -80,7 +80,7 @@ async def test_the_backup_has_the_committed_records_of_the_survivor(site, restar
     assert (restored.is_consistent, restored.notes) == (False, (line,))
 
 
-@pytest.mark.parametrize("survivor", ["none", "of release 0.4"])
+@pytest.mark.parametrize("survivor", ["none", "refusing"])
 @at_a_site
 async def test_the_last_good_copy_stays_and_the_alarm_is_not_silenced(site, survivor, monkeypatch):
     async def refuse(*arguments, **options):
