@@ -110,7 +110,7 @@ def test_only_a_member_of_the_topic_that_joins_meanwhile_stops_the_drop(topic, m
 
 
 def test_after_a_drop_that_ended_early_a_member_stores_all_positions_again(monkeypatch):
-    write = admin.Group._write
+    write = admin.AsyncGroup._write
 
     async def write_some(self, table, generation, changes, kind):
         return await write(self, table, generation, changes[:2], kind)
@@ -122,7 +122,7 @@ def test_after_a_drop_that_ended_early_a_member_stores_all_positions_again(monke
         async with Reader(client, "old", start=1):
             assert await positions(client) == [1] * 4
 
-    monkeypatch.setattr(admin.Group, "_write", write_some)
+    monkeypatch.setattr(admin.AsyncGroup, "_write", write_some)
     test()
 
 

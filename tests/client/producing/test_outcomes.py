@@ -26,7 +26,6 @@ from quorumlog import (
 )
 from quorumlog._shared.tables import state
 from quorumlog._shared.tables.replica import TableReplica
-from quorumlog.api.writing import write_attempts
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol import table_limits as limits
@@ -134,21 +133,6 @@ def test_a_refusal_keeps_its_type_if_the_repetition_is_lost_too(kind, arrives):
         await calls.deliver()
         assert await slot.values() == []
 
-    in_cluster(test, 1)
-
-
-@pytest.mark.parametrize("kind", [Slot, Stream])
-def test_a_refusal_after_a_lost_attempt_is_unknown_while_a_node_ignores_epochs(kind, monkeypatch):
-    async def test(cluster, client):
-        slot, calls = kind(client), LossyCalls(client)
-        await slot.take("first")
-        with pytest.raises(kind.REFUSAL):
-            await slot.take("second")
-        calls.delay_request(kind.METHOD)
-        with pytest.raises(OutcomeUnknown, match=r"release 0\.3"):
-            await slot.take("late")
-
-    monkeypatch.setattr(write_attempts, "RELEASE", (99, 0))
     in_cluster(test, 1)
 
 

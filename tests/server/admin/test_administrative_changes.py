@@ -22,7 +22,6 @@ from quorumlog import (
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.names import LOCKS_TABLE, OUTBOX_TABLE
 from quorumlog.server.metadata.proposer import MetadataProposer
-from quorumlog.server.metadata.state import MetadataState
 from support.coordinators import in_cluster, new_client, on_nodes
 from support.group_members import Reader, drain, fill, letters, records_of, send
 from support.waiting import until
@@ -426,13 +425,10 @@ def topics(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_upgrading", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_a_table_is_not_deleted_before_its_parts_are_delivered(monkeypatch, is_upgrading):
+def test_a_table_is_not_deleted_before_its_parts_are_delivered():
     async def test(cluster, client):
-        if is_upgrading:
-            monkeypatch.setattr(MetadataState, "level", (0, 2))
         await pending_transfer(cluster, client)
-        with pytest.raises(UnsafeChange, match=r"(credits/0|their targets).*--force"):
+        with pytest.raises(UnsafeChange, match=r"credits/0.*--force"):
             await client.delete_topic("source")
         await client.table("source").put("still", b"writable")
         cluster.restart(cluster.nodes["n3"])
