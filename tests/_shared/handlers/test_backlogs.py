@@ -568,7 +568,7 @@ async def test_a_bad_day_handles_each_record_once_and_in_order(
     good = [(at, offset) for at in range(3) for offset in range(120) if offset not in bad]
     assert sorted((each.partition, each.offset) for each in done) == good
     assert await client.offset("d", 0, "latest") == 9
-    lanes = defaultdict(list)
+    by_key = defaultdict(list)
     for each in done:
-        lanes[each.partition, concurrency > 1 and (each.key or each.offset)].append(each.offset)
-    assert all(offsets == sorted(offsets) for offsets in lanes.values())
+        by_key[each.partition, concurrency > 1 and (each.key or each.offset)].append(each.offset)
+    assert all(offsets == sorted(offsets) for offsets in by_key.values())

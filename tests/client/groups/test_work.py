@@ -1,6 +1,7 @@
 """``Queue.work`` with asyncio."""
 
 import asyncio
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 
@@ -93,6 +94,38 @@ async def test_attempts_that_a_stop_or_a_cancellation_cuts_off_do_not_count(clus
         task.cancel()
     async with client.queue("in", "g") as queue:
         assert await drain(queue) == [(1, 1)]
+
+
+@on_nodes(1)
+async def test_jobs_that_have_a_slot_do_not_begin_after_a_stop(cluster, client):
+    async def handle(job):
+        begun.append(job.offset)
+        queue.stop()
+
+    begun = []
+    await fill(client, "in", 1, 3)
+    async with client.queue("in", "g") as queue:
+        await queue.work(handle, concurrency=3)
+    async with client.queue("in", "g") as other:
+        assert (begun, await drain(other)) == ([0], [(1, 1), (2, 1)])
+
+
+@on_nodes(1)
+async def test_a_job_that_waits_for_an_earlier_call_of_its_key_is_given_back(cluster, client):
+    async def handle(job):
+        begun.append(job.offset)
+        return thread
+
+    begun, thread = [], Future()
+    thread.set_running_or_notify_cancel()
+    await fill(client, "in", 1)
+    await send(client, "in", [(b"k", b"")])
+    async with client.queue("in", "g", ordered=True) as queue:
+        for _ in range(2):
+            cluster.loop.call_later(3, (stop := asyncio.Event()).set)
+            await queue.work(handle, stop=stop, grace_s=1)
+    async with client.queue("in", "g", ordered=True) as other:
+        assert (begun, await drain(other)) == ([0], [(0, 1)])
 
 
 @on_nodes(1)

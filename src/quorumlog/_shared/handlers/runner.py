@@ -1,9 +1,9 @@
 """The runner behind every ``work`` (docs/design/handlers.md).
 
-The :class:`Runner` keeps up to ``concurrency`` calls in flight, in tasks or in threads, and ends
-them after a stop or an error. Its :class:`Scheduler` chooses the inputs of each call, and *settles*
-a call that has ended: it decides what becomes of its inputs. There is one scheduler for records
-and events (``records.py``), and one for the jobs of a queue.
+The :class:`Runner` has ``concurrency`` *slots*. It begins a call for each free one, in a task or in
+a thread, and ends the calls after a stop or an error. Its :class:`Scheduler` chooses the inputs of
+each call, and *settles* a call that has ended: it decides what becomes of its inputs. There is one
+scheduler for records and events (``records.py``), and one for the jobs of a queue.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
 """Jobs: the records that a queue has delivered to this consumer.
 
 The program *settles* each job once, with an outcome: accept, release (deliver it again) or reject.
-A rejected record, or one without attempts left, becomes a *dead letter* in another topic. A
-*redrive* delivers dead letters again, and their jobs then show the original record.
+The job of a redriven dead letter shows the original record.
 """
 
 import asyncio
