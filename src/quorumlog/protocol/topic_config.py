@@ -164,16 +164,6 @@ def _retention_of(age_ms: int, size_bytes: int, records: int) -> Retention:
 
 _FIELDS: Final = fields(TopicConfig)
 
-SETTINGS_BY_LEVEL: Final = {
-    (0, 1): "fsync retention_ms retention_bytes retention_records segment_bytes",
-    (0, 2): "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
-    "tombstone_retention_ms max_tombstone_retention_ms table",
-    (0, 3): "protected local_retention_ms local_retention_bytes",
-    (0, 4): "compression kafka_settings",
-    (0, 6): "loss_guard",
-}
-"""The fields of the messages that each feature level has added."""
-
 
 def check_topic_config(message: Any) -> None:
     """Raise InvalidArgument if a field that is set in a TopicConfig message is invalid."""

@@ -12,7 +12,6 @@ workers that a node no longer needs. The terms:
 - A machine may run several *workers*, each of which is a node here (``protocol/workers.py``).
   The first worker has the id of the machine, and the others are *further* workers. The *parts* of a
   machine are all its workers.
-- The *feature level* is the release whose commands and formats the cluster may use.
 """
 
 import asyncio

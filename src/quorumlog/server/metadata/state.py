@@ -17,7 +17,7 @@ the machine. The *parts* of that id are all workers of the machine.
 
 A partition's ``replicas`` are the nodes that have it now, and its ``target`` those that will have
 it after the present move. A topic's ``replicas`` is a number, which grows to ``target_replicas`` as
-nodes join. The *feature level* is the oldest release that must be able to read what is stored.
+nodes join.
 """
 
 from collections.abc import Callable, Iterable, Sequence
