@@ -18,7 +18,6 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-import quorumlog
 from quorumlog._base.runtime.backoff import doubled
 from quorumlog._base.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog._base.runtime.logger import error_text, get_logger
@@ -88,14 +87,16 @@ class GrpcPeers:
         metadata: Callable[[], Metadata] = tuple,
         identify: Callable[[str], Awaitable[Introduction]] | None = None,
         queue_bytes: int = DEFAULT_BUDGETS.peer_bytes,
+        release: str = "",
         release_of_peer: Callable[[NodeId], str] | None = None,
     ) -> None:
         """Without ``certificates``, this node opens its streams in clear text. ``metadata``
         returns that of a new stream. With ``identify``, it watches the addresses of peers that have
         no stream (``lookout.py``). The send queues of all peers share ``queue_bytes``.
 
-        ``release_of_peer`` returns the release of a peer whose hello names none, or empty if that
-        is not known yet. Without it, peers of all releases are accepted."""
+        The hello names ``release``. ``release_of_peer`` returns that of a peer whose hello names
+        none, or empty if it is not known yet. Without it, peers of all releases are accepted."""
+        self._release = release
         self._release_of_peer = release_of_peer
         self._unnamed_releases: set[NodeId] = set()
         """The peers whose last hello has named no release."""
@@ -222,7 +223,7 @@ class GrpcPeers:
             process_id=self._process_id,
             address=self._address,
             callee_id=callee_id,
-            release=quorumlog.__version__,
+            release=self._release,
         )
 
     def introduce(self, caller: str = "") -> Introduction:

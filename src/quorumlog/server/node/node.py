@@ -355,6 +355,7 @@ class Node:
             metadata=tokens.metadata,
             identify=self._calls.identify,
             queue_bytes=self._budgets.peer_bytes,
+            release=quorumlog.__version__,
             release_of_peer=self._release_of,
         )
         stack.push_async_callback(self._peers.close)
