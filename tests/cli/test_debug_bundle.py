@@ -150,7 +150,7 @@ def test_metrics_come_from_the_port_that_a_node_announces(collect, monkeypatch, 
     with Cluster(1, **settings) as cluster, Cluster(1, http="auto") as other:
         node, permissions = cluster.nodes[0], cluster.client().permissions
         assert "does not belong to this node" in metrics(http_address=other.nodes[0].http_address)
-        assert "no HTTP port, or runs a release before 0.3" in metrics(http_address="")
+        assert "no HTTP port: name" in metrics(http_address="")
         Path("token").write_text(token := permissions.create_token("ops"))
         permissions.add(*Rule.operator("ops"))
         cluster.client(token=token).permissions.enable()
