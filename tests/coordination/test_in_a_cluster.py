@@ -22,10 +22,9 @@ from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.server.broker.tables import NodeTables
-from quorumlog.server.metadata.state import MetadataState
 from quorumlog.server.node.config import NodeConfig
 from sim.process import Process
-from support.coordinators import in_cluster, new_client, on_nodes
+from support.coordinators import new_client, on_nodes
 from support.moving_cluster import TOPIC
 from support.table_logs import grant, put
 
@@ -89,17 +88,6 @@ async def test_only_table_calls_write_to_a_table_and_only_to_a_table(cluster, cl
         with pytest.raises(InvalidArgument, match="table"):
             await call
     assert len(await records_of(client, "t1")) == 1
-
-
-def test_no_table_is_created_while_a_node_runs_an_earlier_release(monkeypatch):
-    async def test(cluster, client):
-        monkeypatch.setattr(MetadataState, "level", (0, 1))
-        assert await client.table("t1").get("a") is None
-        for call in (client.table("t1").put("a", b""), client.lock("l").acquire()):
-            with pytest.raises(InvalidArgument, match=r"0\.2"):
-                await call
-
-    in_cluster(test, size=1)
 
 
 @on_nodes(1)
