@@ -130,7 +130,7 @@ class RecordsService:
         cursor = await self._first_cursor(topic, topic_id, starts)
         unsent = dict(cursor)
         # Only a start at the end cannot be found again after a lost connection. Other reads may
-        # have a backlog, and released programs take an empty response for its end.
+        # have a backlog, and clients take an empty response for its end.
         if any(isinstance(start, Latest) for start in starts.values()):
             yield _response([], unsent, topic_id)
         reads_added = request.follow and not request.HasField("partition")

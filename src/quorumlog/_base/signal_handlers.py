@@ -1,6 +1,6 @@
 """Recognizes the signal handlers of a program, which run in the middle of other code.
 
-Released programs rely on two things for which Python has no interface:
+Programs rely on two things for which Python has no interface:
 
 - A handler may raise any exception, as the timeouts of Celery and of ``signal.alarm`` do. So may a
   codec or a fold of the program. The first must reach the program unchanged, and the second becomes
@@ -16,7 +16,7 @@ and no handler runs on a thread of the library.
 
 One check at the edge of the API would come too late where an error selects a fallback, such as the
 next member of a union. Catching only ``ValueError`` and ``TypeError`` would change the errors that
-released programs get from their codecs.
+programs get from their codecs.
 """
 
 import signal

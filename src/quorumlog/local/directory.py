@@ -224,8 +224,7 @@ def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
             modules.append(CLOUD_LIBRARY)
     # If the installed packages have changed, any client would start a better node.
     surroundings = WORST
-    # A program of release 0.3 that runs on after an upgrade sets no such variable.
-    if stamp_of_files() == files and shared.SURROUNDINGS_VARIABLE in os.environ:
+    if stamp_of_files() == files:
         surroundings = Surroundings.decode(os.environ[shared.SURROUNDINGS_VARIABLE])
     key_files = (config.keys,) if config.keys else ()
     return Terms(surroundings, tuple(modules), key_files)

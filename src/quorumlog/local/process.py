@@ -252,12 +252,8 @@ def _report(path: str, first: socket.socket, error: Exception) -> None:
         first.sendall(frame(ERROR, 0, encode_error(error)))
 
 
-def _run(path: str, mode: str = "rwc", *options: str) -> None:
-    """Run with the arguments of the command line, and end the process.
-
-    ``mode`` has a default, because a program of release 0.3 that runs on after an upgrade passes
-    none.
-    """
+def _run(path: str, mode: str, *options: str) -> None:
+    """Run with the arguments of the command line, and end the process."""
     predecessor = None
     if shared.SUCCESSOR_OPTION in options:
         predecessor = socket.socket(fileno=shared.PREDECESSOR_DESCRIPTOR)
