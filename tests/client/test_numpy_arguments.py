@@ -496,7 +496,7 @@ def _functions(sweep: Sweep, directory: Path) -> None:
     types.add(dict, "a", version=2)
     types.event("b")(type(data(int, 1)))
     types.upgrade("a", 1)(lambda plain: [plain])
-    assert types.target.decode(old.encode("a", 1)) == [1]
+    assert types.target._decode(old._encode("a", 1)) == [1]
 
 
 _TOURS = (_clients, _embedded, _state_machines, _nodes, _recorders, _functions)

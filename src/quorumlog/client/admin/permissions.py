@@ -209,7 +209,7 @@ class Permissions:
     """Manages the tokens and rules of a cluster. Get it as ``Client.permissions``. Most calls need
     the permission ``grant`` on ``cluster``.
 
-    ``AsyncPermissions`` describes when a change takes effect.
+    ``AsyncPermissions`` describes when a change takes effect, and ``unconfirmed_nodes``.
     """
 
     def __init__(self, permissions: AsyncPermissions, background: BackgroundLoop) -> None:
