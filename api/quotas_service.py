@@ -1,9 +1,8 @@
 """``quorumlog.quotas.v1.Quotas``: sets and lists quotas, and lists connected clients, at any node.
 
-Quotas are stored in the metadata. A *subject* is the principal or the prefix of names that a quota
-applies to. Each node knows only its own rates and connections. So the node that serves
-``ListQuotas`` or ``ListClients`` asks all others with ``NodeUse`` or ``NodeClients``, which only
-nodes may call, and combines their responses.
+Quotas are stored in the metadata. Each node knows only its own rates and connections. So the node
+that serves ``ListQuotas`` or ``ListClients`` asks all others with ``NodeUse`` or ``NodeClients``,
+which only nodes may call, and combines their responses.
 
 The quota with the subject ``DEFAULT`` gives limits to principals, and has no use of its own. The
 permissions of ``caller`` are checked before a handler runs (``access/call_rules.py``).

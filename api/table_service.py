@@ -7,7 +7,7 @@ request is forwarded at most once.
 
 A node that forwards a write repeats it as a client would, and keeps a ``Doubt``: whether an earlier
 attempt may have taken effect. If so, it must not report a definite failure. Each attempt names a
-*leader epoch*, a Raft term or a part of one, and is valid only in that epoch. A doubt is *fenced*
+leader epoch, a Raft term or a part of one, and is valid only in that epoch. A doubt is fenced
 if the epoch of the last attempt makes all earlier attempts invalid (``protocol/doubt.py``).
 
 A transaction can also write to other topics and tables. These writes are its *parts*. After the

@@ -6,7 +6,7 @@ batches after the snapshot. If none is valid, or none can be saved, the start ap
 its beginning.
 
 :class:`StateSaver` saves a snapshot when enough was applied since the last one.
-:func:`find_states` runs when a replica is opened. It may also find a *pending* state: one that came
+:func:`find_states` runs when a replica is opened. It may also find a pending state: one that came
 from another replica and is ahead of the log, and takes effect when the log has caught up.
 """
 

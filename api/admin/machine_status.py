@@ -1,8 +1,8 @@
 """Shows the workers of a machine as one node in ``Admin.Status``.
 
-A node may run several processes, its *workers*. Inside the cluster, each worker is a node with its
-own id (``protocol/workers.py``). Operators think of one node on one machine, so the status adds up
-the figures of its workers, and lists them under it.
+Inside the cluster, each worker of a node is a node with its own id (``protocol/workers.py``).
+Operators think of one node on one machine, so the status adds up the figures of its workers, and
+lists them under it.
 
 Worker 0 has the id of the machine. ``admin_service.py`` calls this module on the node that answers
 the request, after that node has collected the figures and the problems of all workers.

@@ -4,7 +4,7 @@ gRPC calls the headers of a call its *metadata*. A caller can prove itself with 
 with its TLS certificate. A node that serves an HTTP request calls the services *on behalf* of its
 client, and passes that client's credentials in a further header.
 
-``grpc_handlers.py`` creates a :class:`GrpcCaller` for each call. The *gate*, which checks
+``grpc_handlers.py`` creates a :class:`GrpcCaller` for each call. The gate, which checks
 permissions, then asks it for the credentials. A client's token is only read here: the gate verifies
 it. A node proves that it is one by its certificate, or by a token that ``NodeTokens`` accepts.
 """

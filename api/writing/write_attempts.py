@@ -1,7 +1,7 @@
 """Checks the leader epoch that the attempt of a write names.
 
 A client that gets no response sends its write again, and the first attempt may still be on its way.
-So each attempt names a *leader epoch*, a Raft term or a part of one, and is carried out only in
+So each attempt names a leader epoch, a Raft term or a part of one, and is carried out only in
 that epoch. A later attempt can end the epoch, after which the earlier attempts cannot take effect
 any more. Keyed appends and the writes of tables pass through here. ``protocol/leader_epochs.py``
 has the epochs, and ``protocol/doubt.py`` the client's side.

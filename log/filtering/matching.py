@@ -1,7 +1,7 @@
 """Removes the records that a filter does not match from batches. All functions are pure.
 
 A filtered read calls :func:`matching` for a batch that may match in part. What remains is a SPARSE
-batch, as after compaction: it covers the same offsets, and lists the *deltas* (offset minus base
+batch, as after compaction: it covers the same offsets, and lists the deltas (offset minus base
 offset) of the records that it still has. So readers need no other decoder.
 
     batch     base offset 100, 4 offsets, records a b c d

@@ -12,9 +12,9 @@ The *time index* of a segment has the smallest and the largest event time of ran
 them to the index, so the next read is faster. The index is only a cache: a failure to save it is
 ignored.
 
-An *offset* numbers a record. The *index* of a batch, as in ``first_index``, is its number in the
-log, and has nothing to do with a time index. The *bounds* of some records are their smallest and
-largest event time. The methods run in the thread of their caller.
+The index of a batch, as in ``first_index``, has nothing to do with a time index. The *bounds* of
+some records are their smallest and largest event time. The methods run in the thread of their
+caller.
 """
 
 from collections.abc import Iterator

@@ -3,7 +3,7 @@
 It serves programs that follow an embedded log, and a node that reads the files of a replica, as
 for a backup. A *follower* here is such a reader, and not a follower of Raft.
 
-The last segment is the *active* one, to which the writer appends. Its *mark* tells how far the
+The last segment is the active one, to which the writer appends. Its mark tells how far the
 log is on stable storage. A follower reads only up to there. So it never returns a torn tail (a
 batch that is half written), or records that the writer may still roll back. If the log is known to
 have no writer, the intact batches after the mark count too.

@@ -7,7 +7,7 @@ A body is a row of protobuf fields. Each is a tag of one byte, a size, and that 
 
     0A size record     one for each record, in the order of offsets
         0A size key    missing if the record has no key
-        12 size value  missing if the record is a *tombstone*, which deletes its key
+        12 size value  missing if the record is a tombstone, which deletes its key
         1A size header one for each header: 0A size name, 12 size value
         48 time        the event time, if the producer gave one. It has no size
     1A size versions   ``key_versions``, if the log has a key index

@@ -1,8 +1,8 @@
 """The rules of an append by key: duplicates, conditions and versions.
 
-The records of a key have the *versions* 0, 1, 2 and so on. An append may have *conditions*, such as
-"the newest version of this key is 4", and its records may have ids that must be new. The writer of
-an embedded log, or the leader of a partition, does this for each append:
+An append may have *conditions*, such as "the newest version of this key is 4", and its records may
+have ids that must be new. The writer of an embedded log, or the leader of a partition, does this
+for each append:
 
 1. ``prepare`` checks ids and conditions against the end of the log (``recent.py``), and adds the
    versions to the batch.

@@ -1,8 +1,7 @@
 """Finds the records of a key in one log.
 
-The records of a key have the *versions* 0, 1, 2 and so on. The index maps each key to the versions
-and offsets of its records, and each record id to an offset. It keeps these *entries* in a store
-(:mod:`quorumlog.log.key_index.store`).
+The index maps each key to the versions and offsets of its records, and each record id to an offset.
+It keeps these *entries* in a store (:mod:`quorumlog.log.key_index.store`).
 
 The owner, an embedded log or the replica of a partition, calls :meth:`KeyIndex.advance` when more
 batches are committed. That reads them from the log, and writes their entries together with the
@@ -12,11 +11,11 @@ damaged store is simply built again.
 Every query goes through :meth:`KeyIndex.ask`, which decides whether its result counts. If not, it
 raises IndexBehind, whatever the cause. So all that an owner does is to advance and ask again.
 
-Entries go away in four ways: a *tombstone* (a record without a value) deletes the earlier records
-of its key, a *truncation* command deletes the older ones, compaction removes records, and retention
+Entries go away in four ways: a tombstone (a record without a value) deletes the earlier records
+of its key, a truncation command deletes the older ones, compaction removes records, and retention
 moves the start of the log.
 
-With object storage, a deleted record is still in its object until an *erasure* rewrites that
+With object storage, a deleted record is still in its object until an erasure rewrites that
 object. For the erasure, the store also notes the offsets of deleted records. A *hole* is a range of
 offsets about which it cannot tell, because compaction had removed records before the index saw
 them.

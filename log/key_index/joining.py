@@ -13,10 +13,8 @@ The writer of a log does this with the appends that are waiting:
 If a check fails, nothing is appended, and the writer separates the appends. Independence
 is checked last, because only step 2 parses the records and finds their keys.
 
-The records of a key have the *versions* 0, 1, 2 and so on. A *condition* is what an append expects
-of a key, such as its newest version. A ``Draft`` has the encoded records of an append, which have
-no offsets yet. The writers are ``embedded/keyed.py`` and, at the leader of a partition,
-``partition/keyed_records.py``.
+A ``Draft`` has the encoded records of an append, which have no offsets yet. The writers are
+``embedded/keyed.py`` and, at the leader of a partition, ``partition/keyed_records.py``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -10,7 +10,7 @@ the reads, for embedded logs and for clients, and ``key_reads.py`` makes them::
 
 The first page names the newest record of the key, and the cursor ends there. Every deletion removes
 the oldest records first. So if the versions of the pages are consecutive, they are the records that
-the key had at the first page. Otherwise the cursor *holds* the page, and asks for a record before
+the key had at the first page. Otherwise the cursor holds the page, and asks for a record before
 the gap. If that is gone, a deletion has overtaken the reader. If not, a repair has lost the missing
 ones.
 """

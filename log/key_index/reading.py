@@ -1,6 +1,6 @@
 """Reads records together with their versions.
 
-In a log with a key index, the records of each key have the *versions* 0, 1, 2 and so on. A batch
+In a log with a key index, the records of each key have the versions 0, 1, 2 and so on. A batch
 stores them as a list beside its records, with one number for each record that has a key. A record
 without a stored version is read with the version -1. Clients, nodes and embedded logs use this
 module in two ways:
@@ -11,7 +11,7 @@ module in two ways:
   batches, whose bodies are split in one call.
 
 Both leave each record as bytes until it is needed, because parsing is the expensive step. After
-compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
+compaction a batch is SPARSE: it lists the deltas (offset minus base offset) of the records that
 it still has.
 
 An *entry* of the key index leads from one version of a key to the offset of its record.

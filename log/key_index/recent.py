@@ -7,9 +7,8 @@ rest in memory:
     batches   1 ............ covered_index | ............ last_index
               in the key index             | recent
 
-A *tombstone* is a record without a value, which deletes the earlier records of its key. A
-*truncation* is a command that deletes the older records of a key. It is not the truncation of the
-log, by which Raft removes batches that were never committed.
+The truncation of a key is not the truncation of the log, by which Raft removes batches that were
+never committed.
 
 "The index" is always the key index. A name such as ``covered_index`` is the number of a batch.
 """

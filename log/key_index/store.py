@@ -5,10 +5,9 @@ maps record ids and *labels* (``versions.label_of``) to offsets, and knows up to
 log it is complete (*covered*).
 :class:`~quorumlog.log.key_index.index.KeyIndex` reads the log, and writes the :class:`Changes`.
 
-A *tombstone*, a record without a value, deletes the earlier entries of its key. If the records of
-the log are also in object storage, they have to be erased there too. For that a store can *track*
-the offsets of the entries that it deletes. A *hole* is a range of offsets for which it cannot tell,
-because it never saw all records in it.
+If deleted records are also in object storage, they have to be erased there too. For that a store
+can *track* the offsets of the entries that it deletes. A *hole* is a range of offsets for which it
+cannot tell, because it never saw all records in it.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -1,13 +1,11 @@
 """Reads a log: from memory near its end, otherwise from the files.
 
-A log keeps its newest batches in memory, as its *tail*. Any thread may read while the owner
+A log keeps its newest batches in memory, as its tail. Any thread may read while the owner
 appends, and while old segments are deleted. So most methods have the same two steps:
 
 1. Under the lock of the log: check the range, and answer from the tail if it has the batch.
 2. Without the lock, so that appends never wait for a read from the disk: let ``Lookup`` open the
    segment and find the batch. It raises if the batch was deleted in the meantime.
-
-Batches are numbered by *index*, and their records by *offset*.
 """
 
 from bisect import bisect_left, bisect_right

@@ -2,7 +2,7 @@
 
 This is the step on disk of a recovery, as when etcd forces a new cluster. The replica is closed,
 and every call blocks. The old members may return with batches that this replica never had, so its
-log jumps to a new *generation*: terms and indexes far above theirs (:mod:`.generations`)::
+log jumps to a new generation: terms and indexes far above theirs (:mod:`.generations`)::
 
     the surviving log | configuration | skipped offsets | gaps ... | configuration
                         ^ the generation's first term                ^ its first index

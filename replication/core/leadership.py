@@ -5,7 +5,7 @@ once per turn of the driver, so all batches that were appended in the turn share
 follower.
 
 Four terms occur here. The *no-op* is the empty batch with which a leader begins its term. A leader
-*probes* a follower with empty requests while it does not know where their logs agree. A *notice* is
+probes a follower with empty requests while it does not know where their logs agree. A *notice* is
 a request that is sent even without batches, as a heartbeat or to tell the commit index. Requests
 carry the number of a *read round*, which responses repeat, so the leader knows how recently a
 majority has followed it.

@@ -20,8 +20,8 @@ Outputs of groups, ids for deduplication and the marker of an outbox are transac
 transactions need all logs to find their references, so this module only collects their *traces*
 (:mod:`.kafka_transactions`).
 
-A transaction is committed in a table. That table, the *sender*, then delivers a *part* of it to
-each other partition that it writes to, a *target*. A ``group`` in the code is the number of a Raft
+A transaction is committed in a table. That table, the sender, then delivers a part of it to
+each other partition that it writes to, a target. A ``group`` in the code is the number of a Raft
 group.
 
 Two times (:class:`Moment`) divide each log into three ranges::

@@ -1,7 +1,6 @@
 """``quorumlog group``, ``queue`` and ``dead-letters``: show and change consumer groups and queues.
 
-A queue is a kind of group, so ``quorumlog group`` works on both. A *dead letter* is a record that a
-group has given up after its last attempt. To *redrive* one is to deliver it again.
+A queue is a kind of group, so ``quorumlog group`` works on both.
 """
 
 import sys

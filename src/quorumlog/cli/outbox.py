@@ -1,8 +1,7 @@
 """``quorumlog outbox``: runs the relay of a transactional outbox.
 
-An *outbox* is an SQL table into which a program writes records, in the same transaction as its
-other changes. The *relay* appends these rows to their topics. ``quorumlog.outbox`` does that. This
-module connects to the database, by a URL or by the settings of Django, and stops at a signal.
+The relay appends the rows of an outbox to their topics. ``quorumlog.outbox`` does that. This module
+connects to the database, by a URL or by the settings of Django, and stops at a signal.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ any case. The main thread may be blocked, by a handler or by a full pipe. So a t
 receives the signals, and a timer ends the process.
 
 The three public functions are independent. ``stopped_by_signals`` handles the signals.
-``run_with_handlers`` runs the event loop of ``work``, whose *handlers* are the user's functions for
+``run_with_handlers`` runs the event loop of ``work``, whose handlers are the user's functions for
 jobs. ``exit_within`` limits the wait for threads after a command has returned.
 """
 

@@ -1,6 +1,6 @@
 """``quorumlog work``: a consumer that calls a function of the user for each record.
 
-The client does the work with the queue. This module imports the function (the *handler*), and runs
+The client does the work with the queue. This module imports the function (the handler), and runs
 it in tasks if it is ``async def``, and otherwise in threads. The process has to stop even if a
 handler hangs:
 

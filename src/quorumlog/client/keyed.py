@@ -1,9 +1,8 @@
 """Implements the calls of ``AsyncClient`` for topics with a key index.
 
-In such a topic, the records of a key have *versions*, and an append can have conditions on them.
-All records of a key are in one partition, which these calls find from the key. ``keyed_appends.py``
-and ``keyed_reads.py`` make the calls to that partition. An event store knows its partition, and
-uses them directly.
+In such a topic, an append can have conditions on the versions of keys. All records of a key are in
+one partition, which these calls find from the key. ``keyed_appends.py`` and ``keyed_reads.py`` make
+the calls to that partition. An event store knows its partition, and uses them directly.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence

@@ -5,10 +5,10 @@ true:
 
 - One record gets a *record id*. The leader recognizes the id, and does not append it twice.
   Records without a key have none, so they are sent again only if that cannot duplicate them.
-- A *doubt* (``protocol/doubt.py``) remembers that an earlier attempt may have taken effect, or
+- A doubt (``protocol/doubt.py``) remembers that an earlier attempt may have taken effect, or
   still may. Then a refusal of a later attempt proves nothing, and the call raises
   ``OutcomeUnknown``. The refusal does count if the append has a record id and the doubt is
-  *fenced*: the leader has made the earlier attempts invalid, and has not found the id.
+  fenced: the leader has made the earlier attempts invalid, and has not found the id.
 
 Concurrent appends to one partition share a call: ``SharedWrites`` collects them, and passes them to
 ``_send_all``. An append that begins in the thread of a synchronous caller is alone, and goes

@@ -1,6 +1,6 @@
 """Lets concurrent writes to one target share a call, without losing track of their outcomes.
 
-Appends by key and writes to tables use this. Each write has a *doubt* (``protocol/doubt.py``),
+Appends by key and writes to tables use this. Each write has a doubt (``protocol/doubt.py``),
 which exists once an attempt may have taken effect without a response. A shared call has one doubt
 of its own. If that exists at the end, it is passed on to every write of the call.
 """

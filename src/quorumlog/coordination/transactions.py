@@ -1,7 +1,7 @@
 """Transactions: conditions on one table, and writes to any tables and topics.
 
 A transaction is built in the client, and sent as one command to the leader of its table. That
-leader checks the conditions and commits. Writes to other tables and to topics are the *parts* of
+leader checks the conditions and commits. Writes to other tables and to topics are the parts of
 the transaction, one for each partition. They are committed in the table's log too, and the leader
 delivers them afterwards. The command has a request id, so repeating it has no second effect.
 """

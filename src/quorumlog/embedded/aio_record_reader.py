@@ -1,13 +1,11 @@
 """Reads the records of an :class:`quorumlog.AsyncLog` with their versions, and waits for new ones.
 
 Event stores, their subscriptions and ``read_versioned`` use it. It is the twin for asyncio of
-``record_reader.py``, and shares the disk work with it: ``Chunks.read`` takes a *place* in the log,
+``record_reader.py``, and shares the disk work with it: ``Chunks.read`` takes a place in the log,
 and returns some records and the next place. That call runs on the read thread of the log.
 
 A reader with *selectors* wants only the records of certain keys, prefixes or headers. It waits with
 a *watch* (``watches.py``), which wakes it only for such a record, and lets it skip all others.
-
-The *version* of a record is its number among the records of its key.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The key index of an embedded log: appends with versions, and reads by key.
 
-With ``key_index=True``, the records of each key get the *versions* 0, 1, 2 and so on, and an append
+With ``key_index=True``, the records of each key get the versions 0, 1, 2 and so on, and an append
 can have conditions on them. The rules are in :mod:`quorumlog.log.key_index`. :class:`KeyedLog` runs
 them in the calling thread. If they raise ``IndexBehind``, it advances the index, and repeats the
 call. A thread of its own advances the index shortly after each append.

@@ -1,7 +1,7 @@
 """Reads the records of a log, oldest or newest first.
 
 ``read`` of an embedded log, of an ``AsyncLog`` and of a follower all use this module. A log stores
-its records in *batches*, and numbers batches by *index* and records by *offset*. Reading has two
+its records in batches, and numbers batches by index and records by offset. Reading has two
 steps: fetching a list of batches, which blocks on the disk, and decoding their records. The steps
 are separate functions, so that an ``AsyncLog`` can run only the first on a thread.
 

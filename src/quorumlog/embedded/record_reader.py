@@ -1,8 +1,7 @@
 """Reads the records of an embedded log with their versions.
 
-Event stores and their subscriptions read through this module, and so does ``read_versioned``. A
-*version* numbers the records of one key. The work is divided so that threads and asyncio can share
-most of it:
+Event stores and their subscriptions read through this module, and so does ``read_versioned``. The
+work is divided so that threads and asyncio can share most of it:
 
 - A :class:`Place` is the whole state of a reader.
 - :class:`Chunks` takes a place, reads from the disk, and returns records and the next place.

@@ -3,7 +3,7 @@
 In a node's replica, a follower sees only the batches that are known to be committed
 (``log/replica/reader.py``). So nothing that it has examined or returned is ever replaced.
 
-It also stops at the *stable offset*, where the oldest open transaction begins, and gets a GAP for
+It also stops at the stable offset, where the oldest open transaction begins, and gets a GAP for
 each aborted batch (``committed.py``). How it learns of transactions depends on the directory:
 
 - In a **replica**, one can open at any time, and the end of the log must never be beyond it. So the

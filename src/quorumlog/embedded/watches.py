@@ -1,7 +1,7 @@
 """Lets readers sleep until a record is appended that they select.
 
 A subscription to one stream need not wake for the appends to all others, nor read them. While it
-waits, it has a :class:`Watch` for its *selectors* (keys, prefixes or values of a header). The
+waits, it has a :class:`Watch` for its selectors (keys, prefixes or values of a header). The
 writer of the log tells :class:`Watches` of each new batch, which marks the first batch with a
 selected record as *due*, and wakes the reader:
 

@@ -1,15 +1,15 @@
 """``AsyncEventStore``: an event store for asyncio, and the source of the one for threads.
 
 The store keeps its events in one log, which is an embedded log or a topic (``ports.py``). An event
-is a record, and the name of its *stream* is the key of that record. The *version* of an event
-counts the records of its stream, and its *position* is its offset in the log. The log itself checks
+is a record, and the name of its stream is the key of that record. The version of an event
+counts the records of its stream, and its position is its offset in the log. The log itself checks
 expected versions, so this class mostly translates between events and records (``translation.py``).
 
-An event can name a *subject*, the person whose data it has. Such an event is encrypted with the key
-of that subject, and deleting the key erases the data. The keys are in a database whose calls block,
-so these calls run in a thread.
+An event can name a subject. Such an event is encrypted with the key of that subject, and deleting
+the key erases the data. The keys are in a database whose calls block, so these calls run in a
+thread.
 
-The *aggregates* (``aggregates/``) fold the events of a stream into a state, and keep *snapshots* of
+The aggregates (``aggregates/``) fold the events of a stream into a state, and keep snapshots of
 that state: in ``_cache``, and in ``_snapshots`` if the code that opens the store has set it.
 
 `make pages` translates these methods into those of ``EventStore`` (``store.py``).

@@ -3,9 +3,9 @@
 These read the topic of the store as plain records, so they bypass the store's own reads. Their
 codec wraps each record in a ``DeliveredEvent``.
 
-An event with a *subject*, the person whose data it has, is encrypted with the key of that subject.
-``Event`` takes its other properties from ``_record``, which here is the record as it was delivered.
-Its version is negative if the node has sent none.
+An event with a subject is encrypted with the key of that subject. ``Event`` takes its other
+properties from ``_record``, which here is the record as it was delivered. Its version is negative
+if the node has sent none.
 """
 
 from typing import Any

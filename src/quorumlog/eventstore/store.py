@@ -2,8 +2,7 @@
 
 The events are records in one log, which is an embedded log or a topic. The key of a record is the
 name of its *stream*. The *version* of an event counts the records of its stream, and its *position*
-is its offset in the log. An event with a *subject*, the person whose data it has, is encrypted with
-the key of that subject.
+is its offset in the log. An event with a subject is encrypted with the key of that subject.
 
 ``opening.py`` creates the store for a directory. ``Client.event_store`` returns the subclass
 ``TopicEventStore``. Both set ``_snapshots``, the place for the stored snapshots of aggregates.

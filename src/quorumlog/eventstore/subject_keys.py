@@ -1,9 +1,9 @@
 """Where the encryption keys of subjects are kept: an interface, and a SQLite file that has it.
 
-A *subject* is the person whose data an event has. Each subject has one key, and deleting it erases
-that data in all events and backups. So the keys are kept apart from the log. The file remembers the
-ids of deleted keys. That lets ``subjects.py`` tell an erased event from a wrong key file. Release
-0.2 did not record deletions, and the functions at the end deal with its files.
+Each subject has one key, and deleting it erases that data in all events and backups. So the keys
+are kept apart from the log. The file remembers the ids of deleted keys. That lets ``subjects.py``
+tell an erased event from a wrong key file. Release 0.2 did not record deletions, and the functions
+at the end deal with its files.
 
 To *forget* a subject is to delete its key. An event names the id of its key. If no key has that id,
 the id is either recorded as forgotten, and the event is erased, or the key is *lost*.

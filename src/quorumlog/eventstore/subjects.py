@@ -1,8 +1,8 @@
 """Uses the keys of subjects for one event store, and notices if they are not its own.
 
-A *subject* is the person whose data an event has. The event is encrypted with the key of its
-subject, and *forgetting* the subject deletes that key. So a missing key normally means erased data.
-But with the wrong key file, all data would look erased, and this module must tell the two apart.
+An event is encrypted with the key of its subject, and *forgetting* the subject deletes that key. So
+a missing key normally means erased data. But with the wrong key file, all data would look erased,
+and this module must tell the two apart.
 
 Each encrypted event has the id of its key, and a store for keys remembers the ids of the keys that
 it has deleted. So a key is present, forgotten or unknown. The keys belong to an event store if they

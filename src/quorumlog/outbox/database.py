@@ -1,7 +1,7 @@
 """Calls to a database that end within a time limit, whatever the driver and the server do.
 
 Most drivers wait forever on a silent connection. So a call runs in a thread or a task of its own,
-which the relay can leave behind. A *relay* appends the rows of an SQL table, the outbox, to their
+which the relay can leave behind. A relay appends the rows of an SQL table, the outbox, to their
 topics (``relay.py``). It may run inside the user's program, and share that program's engine.
 
 A *link* is one connection with that thread or task. When a call exceeds its time, the relay closes

@@ -1,7 +1,7 @@
 """``AsyncRelay``: does the work of an outbox under a lock, and starts again after each error.
 
-A *relay* appends the rows of an SQL table, the *outbox*, to their topics. :mod:`.work` has the
-steps that make this happen exactly once. The outbox has a random *identity* in the database, which
+A relay appends the rows of an SQL table, the outbox, to their topics. :mod:`.work` has the
+steps that make this happen exactly once. The outbox has a random identity in the database, which
 names its table in the cluster. That table also has the lock, so that only one relay works.
 """
 

@@ -1,8 +1,7 @@
 """The SQL statements of a relay. None of them waits for a row that a transaction has locked.
 
-An *outbox* is an SQL table into which a program inserts records within its own transactions. A
-*relay* (:mod:`.work`) lists the oldest rows of the outbox, reads them in batches, and deletes them
-after they were appended to their topics. A row is identified by its id and its uuid, because a
+A relay (:mod:`.work`) lists the oldest rows of the outbox, reads them in batches, and deletes
+them after they were appended to their topics. A row is identified by its id and its uuid, because a
 database can use an id again, for example after TRUNCATE.
 
 The relay *marks* a row that has failed with its error. Such a row *waits* if its topic or partition

@@ -9,9 +9,8 @@ relay leaves out such rows when it lists the oldest ones. Two tasks find out whe
 
 What can continue is first only noted as *ready*, and takes effect at :meth:`Waiting.release`.
 
-The *outbox* is an SQL table whose rows the *relay* (``work.py``) appends to topics. The outbox also
-has a table in the cluster, which is ``table`` here. The relay appends records in transactions of
-that table, whose leader delivers them to their partitions after the commit.
+An outbox also has a table in the cluster, which is ``table`` here. The relay appends records in
+transactions of that table, whose leader delivers them to their partitions after the commit.
 """
 
 import asyncio

@@ -1,10 +1,9 @@
 """The statements of a program in plain SQL, for Django and for DB-API drivers (PEP 249).
 
-An *outbox* is an SQL table into which a program inserts records within its own transactions.
 ``Outbox`` uses this module unless the program passes an object of SQLAlchemy;
 :mod:`.with_sqlalchemy` has the same statements for that case.
 
-A *relay* appends the rows to their topics, and deletes them. If it cannot append a row, it sets the
+A relay appends the rows to their topics, and deletes them. If it cannot append a row, it sets the
 column ``error``. If it also sets ``is_refused``, it does not try again before ``Outbox.retry``. It
 knows a row by ``id`` and ``uuid``, because a database can use an id again. The table
 ``<name>_identity`` holds a random name for the outbox, under which the relay keeps its state in the

@@ -1,9 +1,8 @@
 """The tables of an outbox, and the statements of a program, in SQLAlchemy.
 
-An *outbox* is an SQL table into which a program inserts records within its own transactions. A
-*relay* later appends them to their topics. A second table holds the outbox's random *identity*.
-``Outbox`` uses this module if the program passes a session or a connection of SQLAlchemy, and
-:mod:`.with_cursor` otherwise. Both must define the same columns.
+A second SQL table holds the outbox's random identity. ``Outbox`` uses this module if the program
+passes a session or a connection of SQLAlchemy, and :mod:`.with_cursor` otherwise. Both must define
+the same columns.
 
 The relay deletes each row that it has appended. A row has *failed* if the relay has set its
 ``error``. It is *refused* if ``is_refused`` is set too: the relay then does not try it again before

@@ -17,9 +17,8 @@ to do with the marker. If its topic or partition may accept it later, the row *w
 (:mod:`.waiting`). Otherwise it is *refused*, and stays until the program retries or discards it.
 The later rows of its key are *held* until then, so that none overtakes it.
 
-An *outbox* is an SQL table, into which a program inserts records as a part of its own transactions.
-A *relay* runs in a client, and creates one :class:`RelayRun` at each start. It calls ``step`` for
-ever, with a pause after each False, or it calls ``drain``. The *identity* is stored with the SQL
+A relay runs in a client, and creates one :class:`RelayRun` at each start. It calls ``step`` for
+ever, with a pause after each False, or it calls ``drain``. The identity is stored with the SQL
 tables, and names the outbox's table in the cluster.
 """
 

@@ -1,7 +1,5 @@
 """The databases of read models: SQLite, and the program's own connections and sessions.
 
-A *projection* applies events to SQL tables, its *read model*, by calling the program's *handlers*.
-
 A projection stores its position in the same transactions in which its handlers write, so each event
 takes effect once. :class:`Database` is what it needs for that, whatever the driver. The connection
 may be one that the program has used before. So this module also finds out whether it has

@@ -15,8 +15,7 @@ PostgreSQL binds a view to the objects that it reads, and not to their names. So
 Each name is SQL here: PostgreSQL has quoted it where that is necessary.
 
 :mod:`.views` calls this when a version of a projection takes over, or is dropped. Readers see a
-read model through views, so these have to move to the tables of the new version. A *projection* is
-code that keeps SQL tables, its *read model*, up to date from records. A *runner* executes it.
+read model through views, so these have to move to the tables of the new version.
 """
 
 from typing import Final, NamedTuple

@@ -1,8 +1,8 @@
 """The projection loop: keeps a read model up to date, retries what fails, and sizes transactions.
 
-A *projection* turns events into SQL tables, its *read model*. A *runner* (:mod:`.runner` for
-threads, :mod:`.aio` for asyncio) reads the events from the store, and leaves all work in the
-database to this module. A *session* is one open connection to that database. The runner calls:
+A runner (:mod:`.runner` for threads, :mod:`.aio` for asyncio) reads the events from the store,
+and leaves all work in the database to this module. A *session* is one open connection to that
+database. The runner calls:
 
 1. :meth:`ProjectionLoop.open`, which connects and waits for the projection's lock.
 2. :meth:`ProjectionLoop.start`, and then :meth:`ProjectionLoop.apply` for each batch of events.

@@ -1,8 +1,7 @@
 """The lock that lets only one runner work on a version of a projection.
 
-A *projection* applies events to SQL tables, its *read model*, with the program's *handlers*. A
-*runner* does that work, and stores its *position* in the events in the same transactions. Each
-*version* of a projection has its own position and lock. ``session.py`` uses :class:`RunningLock`.
+A runner stores its position in the events in the same transactions. Each version of a projection
+has its own position and lock. ``session.py`` uses :class:`RunningLock`.
 
 The lock is a row of ``quorumlog_projection_locks``, so it depends on no session, and works through
 any pool. Each transaction of the runner first writes to this row, if it still is the owner. So no

@@ -11,10 +11,10 @@ Each such transaction has these steps:
 3. Call the handlers.
 4. Store the new position, and commit.
 
-A *read model* is the set of SQL tables that a projection fills from events. Each *version* of the
-projection has its own tables and position. Readers use views, which show the *live* version, until
-a later one *takes over*. The *runner* (``projection_loop.py``) creates a session for each
-connection to the database. The *watchdog* ends a connection whose database does not answer.
+Each *version* of the projection has its own tables and position. Readers use views, which show the
+*live* version, until a later one *takes over*. The runner (``projection_loop.py``) creates a
+session for each connection to the database. The *watchdog* ends a connection whose database does
+not answer.
 """
 
 import sys

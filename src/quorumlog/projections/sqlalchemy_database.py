@@ -1,10 +1,9 @@
 """Read models in a database that the program uses through SQLAlchemy.
 
-A *projection* passes events to the program's *handlers*, which write the SQL tables of a *read
-model*. It stores its position in the same transactions in which its handlers write. So it has to
-run its own statements on the program's connection or session. This adapter gives those the
-interface ``Database`` of :mod:`.databases`, which describes the methods. It is imported only if the
-program passes an object of SQLAlchemy.
+The handlers of a projection write SQL tables. The projection stores its position in the same
+transactions in which its handlers write. So it has to run its own statements on the program's
+connection or session. This adapter gives those the interface ``Database`` of :mod:`.databases`,
+which describes the methods. It is imported only if the program passes an object of SQLAlchemy.
 """
 
 import sqlite3

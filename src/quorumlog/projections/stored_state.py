@@ -3,10 +3,9 @@
 ``quorumlog_projections`` has a row for each version, ``quorumlog_failed_events`` one for each event
 that was set aside.
 
-A *read model* is the set of SQL tables that a projection fills from events. Each *version* of the
-projection has its own tables, such as ``orders_v2``, and its own position. Readers use views, such
-as ``orders``, which show the *live* version. A new version is built beside it, and *takes over* the
-views when it has caught up.
+Each version of the projection has its own tables, such as ``orders_v2``, and its own position.
+Readers use views, such as ``orders``, which show the *live* version. A new version is built beside
+it, and takes over the views when it has caught up.
 """
 
 import json

@@ -6,8 +6,8 @@ stored table ends with its version, so it never is one.
 For example, version 2 of a projection writes to the table ``orders_v2``, and readers query the view
 ``orders``. :mod:`.stored_state` moves the view when a version takes over.
 
-A *projection* fills SQL tables from events, and *readers* are the programs that query them. A new
-version is built beside the live one, and *takes over* when it has caught up.
+The *readers* of a read model are the programs that query it. A new version is built beside the live
+one, and takes over when it has caught up.
 """
 
 from collections.abc import Sequence

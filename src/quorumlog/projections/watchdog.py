@@ -4,9 +4,9 @@ Most drivers wait forever on a silent connection, and the runner of a projection
 them. So a second thread watches each transaction. If no event begins for too long, it shuts the
 socket down. The driver then raises an error, and the runner connects again.
 
-A *projection* applies the events of a store to a SQL database, and its *runner* is the thread that
-does so (``projection_loop.py``, ``session.py``). The watchdog's thread takes no lock: it only
-checks ``has_progress`` and the socket, ten times in each time limit and at least once a second.
+The runner of a projection is a thread (``projection_loop.py``, ``session.py``). The watchdog's
+thread takes no lock: it only checks ``has_progress`` and the socket, ten times in each time limit
+and at least once a second.
 """
 
 import threading

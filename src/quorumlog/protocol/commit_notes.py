@@ -4,8 +4,8 @@ A consumer group of Kafka's clients keeps its positions under the same keys as a
 that either kind can continue where the other stopped. Kafka's commits have further fields, which
 its clients expect to get back. The Kafka port stores those in a second key of the group's table.
 
-A *position* is the next offset to read in one partition, and a ``Source`` names that partition. A
-*native* group uses quorumlog's own client, which reads notes too (``missing_positions.py``).
+A position is the next offset to read in one partition, and a ``Source`` names that partition. A
+native group uses quorumlog's own client, which reads notes too (``missing_positions.py``).
 """
 
 import json

@@ -1,7 +1,7 @@
 """Reads the changes of keys from the log of a table, for watches and histories.
 
 The state in memory has only the newest row of each key, so earlier changes come from the log. A
-*watch* reads forward from a revision. A *history* reads one key backward: each row has
+*watch* reads forward from a revision. A history reads one key backward: each row has
 ``previous``, the offset of the key's earlier row plus one. Compaction removes old rows, which ends
 a history, and fails a watch.
 

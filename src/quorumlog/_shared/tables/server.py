@@ -1,8 +1,7 @@
 """Serves the calls of one table, and does what its leader has to do without being asked.
 
 A table is a log of changes to keys, and each replica has the newest row of each key in memory
-(:mod:`.state`). A *row* is one record of that log. The *revision* of a change is the offset of its
-first row, plus one.
+(:mod:`.state`). A *row* is one record of that log.
 
 The leader's state is ahead of the commit, so that each command sees those before it. Every call
 therefore has the same shape:

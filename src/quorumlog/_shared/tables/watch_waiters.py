@@ -1,6 +1,6 @@
 """The watches that wait for the next change of their keys.
 
-A *watch* asks for the changes of a key, or of a prefix, from a *revision* on. When it has reached
+A watch asks for the changes of a key, or of a prefix, from a revision on. When it has reached
 the end of the log, the server lets it wait here. It gets no rows from this module, only the
 revision from which it has to read again.
 

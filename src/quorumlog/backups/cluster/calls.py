@@ -5,8 +5,7 @@ instead, because they also concern the metadata and deleted topics. So :class:`C
 its own copy of the cluster's metadata, finds the nodes of a Raft group there, and tries them in
 turn. It runs in the process of the command or the client that takes the backup, not in a node.
 
-A deleted topic is *kept* for a time, during which it can be brought back. Then it is *purged*: the
-nodes delete its files.
+A deleted topic is kept for a time, until it is purged.
 """
 
 import asyncio

@@ -3,11 +3,11 @@
 ``quorumlog.backups.cluster`` does the work. This module opens the places, prints the results, and
 chooses the exit codes. There are two places, and each can be a folder or a cloud store:
 
-- The *archive* at LOCATION has the backups, each with a *manifest* that lists its parts.
+- The archive at LOCATION has the backups, each with a manifest that lists its parts.
 - The *bucket* of ``--object-storage`` is where nodes keep their old records.
 
-A restore first finds a *point*: the backups that have the state of the wanted time. To restore onto
-several nodes, the first command prints a *plan* for each of the others. That is a short text with
+A restore first finds a point: the backups that have the state of the wanted time. To restore onto
+several nodes, the first command prints a plan for each of the others. That is a short text with
 which they restore the same point, as nodes of the same new cluster.
 """
 

@@ -2,7 +2,7 @@
 
 The command has two ways to read. Without ``--group``, a consumer of the asyncio client reads the
 partitions, and :func:`_print` writes its pages. With ``--group``, :func:`_consume_in_group` joins
-a consumer group with the blocking client. A *checkpoint* is a named position that the cluster
+a consumer group with the blocking client. A checkpoint is a named position that the cluster
 stores in each partition, for a reader without a group.
 
 An ``Output`` (``files/export/``) formats the records. Parquet and ``--fields`` are *deferred*: a

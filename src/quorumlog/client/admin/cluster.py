@@ -1,7 +1,7 @@
 """The calls of ``AsyncClient`` that manage topics, nodes and leaderships.
 
 All requests are idempotent, and are repeated until a node responds or the time limit is reached.
-A change has a *doubt* (``protocol/doubt.py``), which exists once an attempt has got no response.
+A change has a doubt (``protocol/doubt.py``), which exists once an attempt has got no response.
 That attempt may have taken effect. So an error such as ``TopicExists`` can then mean success.
 """
 

@@ -3,10 +3,8 @@
 Few programs need them, and each dataclass adds a millisecond to an import. So the client imports
 this module at its first use.
 
-The *metadata* is the cluster's list of nodes and topics, which a Raft group of its own replicates.
-A node's ``role`` is voter or learner of that Raft group. *Gossip* is the protocol by which nodes
-find each other and notice failures, and its states are alive, suspect, failed and left. A *worker*
-is one process of a node.
+A node's ``role`` is voter or learner of the metadata's Raft group. *Gossip* is the protocol by
+which nodes find each other and notice failures, and its states are alive, suspect, failed and left.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """The calls of ``AsyncClient`` that manage quotas, and list the connected clients.
 
-A *quota* is a set of limits for one *subject*: a principal, or all names with a prefix. Any node
+A quota is a set of limits for one subject: a principal, or all names with a prefix. Any node
 takes these calls, and a call goes to one node after the other until one responds.
 """
 

@@ -1,9 +1,8 @@
 """A topic as the log of an event store: partition 0, with a key index.
 
 An event store only needs the calls of ``eventstore/ports.py``. ``AsyncTopicLog`` makes them through
-a client, so the same store works on a cluster. A stream of events is a key, and its *versions*
-count the records of that key. All calls carry the id that the topic had at the first use, so a
-store never continues in another topic of the same name.
+a client, so the same store works on a cluster. A stream of events is a key. All calls carry the id
+that the topic had at the first use, so a store never continues in another topic of the same name.
 
 ``eventstore/ports.py`` describes its methods. An event store for threads reaches
 them through ``client/blocking/topic_log.py``. The method ``event_store`` of both clients creates

@@ -11,9 +11,8 @@ A group is a table (``protocol/group_keys.py``). :func:`join` takes three steps:
 A *source* is a partition as the table names it. Its number tells a topic from an earlier one with
 the same name, and is greater for topics that were created later.
 
-A *position* is the next offset that the group reads in a partition. A *layout* has the id and the
-number of partitions of a topic. A *revision* numbers the changes of the table. The group's leader
-is the node that leads its table, and its *assignor* gives the partitions to the members.
+A *layout* has the id and the number of partitions of a topic. The group's leader is the node that
+leads its table, and its *assignor* gives the partitions to the members.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ these keys. A partition goes through these states::
                                                           |
     asked back by the leader -----------------------> _recalled --"revoked"--> committed, released
 
-The words in quotes are the *rebalances* that the program is told about. All partitions are lost
+The words in quotes are the rebalances that the program is told about. All partitions are lost
 when the lease ends or a commit fails. The member then joins again.
 
 A commit is a transaction on the condition that the lease and each assignment still exist. So a
@@ -26,7 +26,7 @@ The member keeps three positions for each partition. Here the program is working
 
 An automatic commit stores ``processed``, so a crash repeats record 14 and does not lose it. A call
 of ``commit`` stores ``position``, because the program thereby says that it has finished. Each
-commit first waits for the *outputs*: the records that the producers of the client have accepted.
+commit first waits for the outputs: the records that the producers of the client have accepted.
 
 Background tasks do the rest: ``_follow`` watches the seat and makes the automatic commits, each
 owned partition has a reader, and each commit runs in ``_try``. They wake a waiting ``step``.

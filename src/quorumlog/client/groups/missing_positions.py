@@ -35,9 +35,9 @@ that time is at most the one at which they got the topic (``KAFKA_SINCE``).
 
 The position is stored at once, so that a later member of either kind continues there.
 
-A *position* is the next offset that the group reads in a partition. It is a key in the group's
-table, where a *source* names the partition. ``start`` is the consumer's option for where to begin.
-A *tool* is a client of Kafka that commits without being a member, for example to reset offsets.
+A position is a key in the group's table, where a *source* names the partition. ``start`` is the
+consumer's option for where to begin. A *tool* is a client of Kafka that commits without being a
+member, for example to reset offsets.
 """
 
 from collections.abc import Sequence

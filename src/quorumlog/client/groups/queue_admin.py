@@ -1,6 +1,6 @@
 """The calls of ``client.group`` that differ for a queue: its dead letters, skips and lost jobs.
 
-To *redrive* dead letters, the queue gets a position in their topic, and the offset up to which it
+To redrive dead letters, the queue gets a position in their topic, and the offset up to which it
 reads there. All other changes are calls of ``AlterQueue``.
 """
 

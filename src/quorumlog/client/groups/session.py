@@ -5,7 +5,7 @@ tasks. One asks the queue's leader for records. Each such request has a *sequenc
 it can be repeated. The other task *settles* records: it sends their outcomes (accept, release,
 reject or give back), as many in one call as have gathered during the previous call.
 
-A call that accepts jobs first waits for their *outputs*: the records that their handlers may have
+A call that accepts jobs first waits for their outputs: the records that their handlers may have
 produced, or without a handler those of the whole client. If one was lost, the job runs again.
 
 A session ends in steps, which continue if the caller of ``close`` is interrupted: it stops

@@ -1,6 +1,6 @@
 """The calls for consumer groups that have no table of their own.
 
-Groups of Kafka's clients can be in one *shared table*. A client reads and writes
+Groups of Kafka's clients can be in one shared table. A client reads and writes
 the keys of such a group as those of a table with the name ``SHARED_GROUP`` and the group's id.
 Native members never do: they create the table of the group, and the nodes move the keys there.
 """

@@ -1,9 +1,8 @@
 """Finds who reads a topic, for its description: consumer groups, queues and checkpoints.
 
 Each comes with its *lag*, the number of records that it has not finished. A topic does not know its
-readers, so this looks into the table of every group. A *checkpoint* is a named
-offset that a reader without a group has stored in a partition. The command line and the HTTP API
-call :func:`consumers_of`.
+readers, so this looks into the table of every group. The command line and the HTTP API call
+:func:`consumers_of`.
 
 It fetches no record. So it needs no permission to read the topic, and does not change its rates.
 """

@@ -3,7 +3,7 @@
 A call makes *attempts* by the rules of ``protocol/leader_search.py``. Each goes to the leader that
 ``Routes`` has cached, and each failure corrects that cache.
 
-A write also has a *doubt* (``protocol/doubt.py``). It notes that a failed attempt may have taken
+A write also has a doubt (``protocol/doubt.py``). It notes that a failed attempt may have taken
 effect, so that the call does not report a definite failure afterwards.
 
 The blocking client can begin a call in the program's own thread, outside of the event loop

@@ -1,13 +1,12 @@
 """``Aggregates`` and ``AsyncAggregates``, which ``store.aggregates(cls, fold)`` returns.
 
-They load a stream as an instance of the program's class, its *state*, and run commands on it. Both
+They load a stream as an instance of the program's class, its state, and run commands on it. Both
 only pass their arguments to an ``Engine``, whose coroutines do the work. For threads, these
 coroutines block instead of suspending (``calls.py``).
 
-A *stream* is the events of one entity. The *fold* is the program's function that applies one event
-to the state. A *command* calls the program's function ``decide`` with the state, and appends the
-events that it returns, on the condition that the stream has not changed. ``in_turn`` lets the
-commands of one store on one stream run one after the other, which only saves conflicts.
+A command calls the program's function ``decide`` with the state, and appends the events that it
+returns, on the condition that the stream has not changed. ``in_turn`` lets the commands of one
+store on one stream run one after the other, which only saves conflicts.
 """
 
 from collections.abc import Callable, Mapping

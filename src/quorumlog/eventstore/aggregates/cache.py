@@ -6,9 +6,7 @@ later events.
 *Stored* snapshots are in files or in a topic. They only save time, so their failures must not fail
 a command. This module also logs these failures, and pauses their use after a timeout.
 
-An *aggregate* *folds* the events of a stream into a state. A *command* reads that state, and
-appends new events. A *subject* is a person whose events are encrypted with a key of their own.
-Deleting that key erases the data, so no snapshot may keep it.
+Deleting the key of a subject erases its data, so no snapshot may keep it.
 """
 
 from collections import OrderedDict

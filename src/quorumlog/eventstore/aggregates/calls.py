@@ -9,9 +9,7 @@ For asyncio, ``_append`` returns a coroutine, which ``result`` awaits. For threa
 blocks and returns the receipt, which ``result`` only passes on. So the coroutines never suspend in
 a thread, and :func:`finish` can run them without an event loop.
 
-An *aggregate* is a state that is built from the events of one stream. A *command* loads it, decides
-on new events, and appends them if the stream still has the expected version. Each event store has
-one ``ThreadCalls`` or ``TaskCalls``.
+Each event store has one ``ThreadCalls`` or ``TaskCalls``.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Runs the commands of aggregates, for ``Aggregates.execute`` and its twin for asyncio.
 
-A *command* calls the program's ``decide`` function with the state of a stream, and appends the
+A command calls the program's ``decide`` function with the state of a stream, and appends the
 events that it returns:
 
 1. Read the present state (``states.py``).
@@ -14,7 +14,7 @@ command that the program repeats appends nothing.
 With an *expected version*, a state of another version gives a conflict in place of a decision. Like
 any error of a decision, it does not count for a repeated command.
 
-The *fold* is the program's function that applies one event to a state. A ``Snapshot`` is a state
+The fold is the program's function that applies one event to a state. A ``Snapshot`` is a state
 with the last record that it includes.
 
 The store for threads uses these coroutines too. Each call that can wait goes through

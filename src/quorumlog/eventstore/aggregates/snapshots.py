@@ -4,9 +4,8 @@ A snapshot is the state of a stream after some event. It also says which records
 subjects the state was made of. With these, ``states.py`` checks before each use that the snapshot
 is still true: events can be deleted, erased, or replaced by a restore.
 
-An *aggregate* is an object whose state the program computes from the events of one stream, with a
-function called the *fold*. A *subject* is the person whose data an event has. The event is
-encrypted with the subject's key, and is *erased* when that key is deleted, or *forgotten*.
+An event with a subject is encrypted with the subject's key, and is *erased* when that key is
+deleted, or *forgotten*.
 
 A stored snapshot is the CRC-32 of the rest in 4 bytes, and a list in MessagePack:
 

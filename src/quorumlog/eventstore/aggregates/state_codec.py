@@ -1,7 +1,6 @@
 """Converts the state of an aggregate to data for MessagePack and back, for stored snapshots.
 
-An *aggregate* is an object of the program whose state is computed from the events of one stream. A
-*snapshot* stores that state, so that a load need not replay all events. ``snapshots.py`` calls
+A snapshot stores that state, so that a load need not replay all events. ``snapshots.py`` calls
 :meth:`StateCodec.to_plain` to write one, and :meth:`StateCodec.from_plain` to read it.
 
 A state must come back exactly, with its types, private attributes and shared objects. None, bool,

@@ -18,8 +18,8 @@ A stream that has lost its first events has no state, unless the program allows 
 The stream had these events at one moment: that of the read which names its end. So the first record
 is checked after that read. If a deletion overtakes a later read, the search begins again.
 
-A *subject* is the person whose data an event has. The event is encrypted with the *subject key*,
-and is *erased* once that key is deleted, or *forgotten*. The fold then gets an erased event.
+An event with a subject is encrypted with the *subject key*, and is *erased* once that key is
+deleted, or *forgotten*. The fold then gets an erased event.
 
 Each call that can wait goes through ``self._calls`` (``calls.py``), so that these coroutines also
 serve the blocking store.

@@ -9,8 +9,8 @@ workers that a node no longer needs. The terms:
   replicas *pins* them, so that balancing leaves them alone.
 - *Draining* takes the leaderships off a node, and on request its replicas. An *evacuation* is the
   set of moves that takes all replicas off a node.
-- A machine may run several *workers*, each of which is a node here (``protocol/workers.py``).
-  The first worker has the id of the machine, and the others are *further* workers. The *parts* of a
+- Each worker of a machine is a node here (``protocol/workers.py``).
+  The first worker has the id of the machine, and the others are further workers. The *parts* of a
   machine are all its workers.
 """
 

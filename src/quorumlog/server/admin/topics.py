@@ -7,7 +7,7 @@ and can read the bucket if the topic needs it. ``new_partitions.py`` adds more i
 A command also names the first Raft group of the topic, so that it cannot hit a topic that was
 created again under the same name.
 
-A deleted topic can be *kept* for some time. It can be *undeleted* until it is *purged*, which
+A deleted topic can be kept for some time. It can be undeleted until it is purged, which
 removes its files. A *tiered* topic moves its old records to the bucket.
 
 A node is *unfit* for a topic that needs the bucket if it cannot read the topic's objects. It is

@@ -1,8 +1,7 @@
 """Removes the workers that a machine has beyond its configured number.
 
-A *worker* is one process of a node, with its own id and replicas. When a node restarts with fewer
-``--workers``, the surplus ones may hold replicas, so they cannot just vanish. Each takes these
-steps:
+When a node restarts with fewer ``--workers``, the surplus ones may hold replicas, so they cannot
+just vanish. Each takes these steps:
 
 1. It is drained, which moves its replicas to other workers or nodes.
 2. It waits until it holds no replica, not even of a topic that is deleted but kept.

@@ -6,8 +6,8 @@ leader appends rows. A committed seal cannot be undone. Every replica that sees 
 for the deletion, so a node that fails in between leaves no sealed table behind.
 ``broker/tables.py`` calls :func:`seal` at the leader, and :func:`delete_sealed` at each replica.
 
-A transaction of a table can also write to other topics. These writes are its *parts*. They are
-committed in the table first, and the leader's *courier* then delivers them to their *targets*.
+A transaction of a table can also write to other topics. These writes are its parts. They are
+committed in the table first, and the leader's courier then delivers them to their targets.
 """
 
 import asyncio

@@ -15,11 +15,9 @@ The last record of a partition stays, also if it is a tombstone. The horizon
 then remains, so that the tombstone can be removed as soon as another record follows. Only
 committed records count for that. The same loop purges the aborted ones (:mod:`.aborted`).
 
-A *tombstone* is a record without a value, which deletes its key. It must stay while any replica has
-an older record of the key, or that record would count again. The *clean point* of a replica is the
-offset up to which it has compacted. A *checkpoint* is a position that a client has stored in the
-partition. Cleanup ``scavenge`` removes only the records of truncated and deleted keys, and has no
-horizon.
+A tombstone must stay while any replica has an older record of its key, or that record would count
+again. The clean point of a replica is the offset up to which it has compacted. Cleanup ``scavenge``
+removes only the records of truncated and deleted keys, and has no horizon.
 
 The command is a ``CompactionState``, whose fields never decrease. ``compacted_to`` and
 ``scavenged_to`` are the offsets of step 1 for the two cleanups, ``horizon_offset`` is that of step

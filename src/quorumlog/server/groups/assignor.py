@@ -7,8 +7,8 @@ is valid by itself, so a large change can take several batches.
 The table is the whole state of the consumer group (``protocol/group_keys.py`` lists its keys).
 Members join, commit and release by writing to it, and watch the keys that this module writes.
 
-A *source* is one partition of a topic. It is assigned to a *seat*: the name of a static member, or
-else the member's *token*, which is the id of its lease. When a static member ends, its seat keeps
+A *source*, which is one partition of a topic, is assigned to a *seat*: the name of a static member,
+or else the member's token, which is the id of its lease. When a static member ends, its seat keeps
 the partitions for ``rejoin_ms``, so that a restart moves nothing.
 
 Members of Kafka's protocol can have seats too. Their coordinator acts for them, and then also takes

@@ -5,7 +5,7 @@ partition, its offset and the reason. The leader of the queue's table then:
 
 1. reads the records of some such keys again from their topic,
 2. adds headers with their origin and the reason, and
-3. commits one transaction that deletes the keys, and has the records as *parts* for the dead-letter
+3. commits one transaction that deletes the keys, and has the records as parts for the dead-letter
    topics. The table delivers each part exactly once (``tables/courier.py``).
 """
 

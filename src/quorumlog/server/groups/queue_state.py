@@ -12,7 +12,7 @@ A record passes through these stages::
               ready <- delayed
 
 - *Fresh*: it was read from the topic, but the table knows nothing of it. On leaving this stage it
-  gets a *state*, which is stored with those of its *chunk* of 64 offsets.
+  gets a state, which is stored with those of its chunk of 64 offsets.
 - *Held*: it was delivered. The *holder* is the token of the consumer's lease, and the *sequence* is
   the number of the request that got it.
 - *Delayed*: it waits for a time. A fresh record that its producer has scheduled begins here.

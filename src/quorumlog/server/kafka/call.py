@@ -7,7 +7,7 @@ Each module of ``requests/`` declares an :class:`Api`. The session calls its han
       Peer        one connection: its credentials, its producers' batches, its fetch session
       KafkaNode   all connections: the broker, the cluster, the consumer groups
 
-The *session* (``session.py``) serves one connection. The *native* client is quorumlog's own
+The *session* (``session.py``) serves one connection. The native client is quorumlog's own
 ``AsyncClient``, as opposed to a client of Kafka.
 """
 

@@ -21,7 +21,7 @@ For whatever reason the connection has to close, it first sends the responses th
 That is no missing permission, after which a client would give up: it connects again, with its
 present ones. As in Kafka, a connection that is idle at the expiry can still re-authenticate.
 
-:mod:`.listener` creates one :class:`Session` for each connection. The node's *gate* checks
+:mod:`.listener` creates one :class:`Session` for each connection. The node's gate checks
 credentials, and ``is_open`` while permissions are known to be off. The requests before
 authentication have the rule ``OPEN``, and admit no caller.
 """

@@ -9,10 +9,10 @@ the partition then changes its Raft group's members, and reports when the final 
 committed. Another command may replace a reassignment that is not complete. The nodes of the earlier
 one may already be members, so they keep their data until the report (``superseded_replicas``).
 
-A machine can run several processes, its *workers*, and each has a ``NodeId``. Worker 0 has the id
-of the machine, and the others are *further* workers. No two replicas of a partition are on workers
-of one machine. During a move between two such workers, one is among the old voters and the other
-among the new ones, so the machine still has one vote in each majority.
+Each worker of a machine has a ``NodeId``. Worker 0 has the id of the machine, and the others are
+further workers. No two replicas of a partition are on workers of one machine. During a move
+between two such workers, one is among the old voters and the other among the new ones, so the
+machine still has one vote in each majority.
 """
 
 from collections import Counter

@@ -1,9 +1,8 @@
 """The quotas in the metadata, and the topics that each of them covers (docs/design/security.md).
 
-A quota has a *subject* and some named *limits*. The subject is a principal, the default for all
+A quota has a subject and some named limits. The subject is a principal, the default for all
 principals, or a prefix of names. They are written ``principal:NAME``, ``principal:*`` and
-``prefix:TEXT``. A *principal* is the identity of a caller. A topic counts for the principal that
-owns it, and for every prefix of its name.
+``prefix:TEXT``. A topic counts for the principal that owns it, and for every prefix of its name.
 
 The metadata itself enforces only the limits on the numbers of partitions and of groups, when a
 topic is created or grows. *Group* here is a consumer group or a queue, never a Raft group.

@@ -12,8 +12,8 @@ again. So the *first group* of a topic, that of its partition 0, tells it from a
 topic with the same name. The *candidates* of a command are the nodes that its proposer has offered
 for new replicas.
 
-A machine can run several processes, its *workers*. Each is a node here, and worker 0 has the id of
-the machine. The *parts* of that id are all workers of the machine.
+A machine may have several workers. Each is a node here, and worker 0 has the id of the machine. The
+*parts* of that id are all workers of the machine.
 
 A partition's ``replicas`` are the nodes that have it now, and its ``target`` those that will have
 it after the present move. A topic's ``replicas`` is a number, which grows to ``target_replicas`` as

@@ -14,15 +14,15 @@ The life of a node has four phases. :class:`~quorumlog.server.node.lifecycle.Lif
 3. ``_leave_cluster`` hands the leaderships to other nodes when the node is closed.
 4. The stack closes the parts, and releases the directory.
 
-The *metadata* is the Raft group that has the cluster's nodes and topics. The *tags* of a node are
-the names and values that gossip spreads about it, such as its id and its address.
+The tags of a node are the names and values that gossip spreads about it, such as its id and its
+address.
 
-The main parts are the *host*, which runs the replicas of Raft groups; the *controller*, which keeps
-the metadata and acts on it; and the *broker*, which serves the requests of clients.
+The main parts are the host, which runs the replicas of Raft groups; the controller, which keeps
+the metadata and acts on it; and the broker, which serves the requests of clients.
 
 Three kinds of subclasses override private methods:
 
-- A *worker* is one of several processes of a node (``node/workers/worker.py``). The workers change
+- A worker is one of several processes of a node (``node/workers/worker.py``). The workers change
   how the directory is held, and the first one reports the health and the metrics of all. For
   the others, their removal from the cluster is no failure.
 - ``SupervisedNode`` (``node/systemd.py``) adds a task that reports to systemd.

@@ -10,10 +10,9 @@
 - ``has-used-object-storage``: an empty file, since the first start with a bucket
 - ``workers/<number>/``: the same for each further worker
 
-A node may run several processes, its *workers*. Worker 0 uses the directory itself, and each
-*further worker* opens its own folder as a data directory. So does a member of a ``Replicated``
-state machine with the directory that the program gives it. These two pass a ``prefix`` for their
-ids. For all other nodes it is empty.
+Worker 0 uses the directory itself, and each *further worker* opens its own folder as a data
+directory. So does a member of a ``Replicated`` state machine with the directory that the program
+gives it. These two pass a ``prefix`` for their ids. For all other nodes it is empty.
 """
 
 import errno

@@ -1,6 +1,6 @@
 """The key index of one partition on this node.
 
-The index leads from a key and a *version*, the number of a record within its key, to the record's
+The index leads from a key and a version, the number of a record within its key, to the record's
 offset. Event stores need it to read a stream, and to append only at an expected version.
 
 The index is not replicated. Each replica derives it from its log, and builds it again if it is

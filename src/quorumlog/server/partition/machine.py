@@ -7,11 +7,11 @@ themselves stay in the log. The state is only what the replicas must agree on ab
 - The *start*: the records before it are deleted, or only in the bucket.
 - *Compaction*: how far every replica has to compact.
 - The *producers*: their last batches, so that a retry is not appended twice.
-- The *client state*: the fencing token and the checkpoints that clients have stored.
-- The *catalog*: the objects in the bucket.
+- The client state: the fencing token and the checkpoints that clients have stored.
+- The catalog: the objects in the bucket.
 - Kafka's *transactions*: which are open, and which were aborted.
 
-A *draft* is a batch that is not appended yet. The leader's reconcilers get their commands from the
+A draft is a batch that is not appended yet. The leader's reconcilers get their commands from the
 methods with that name.
 """
 

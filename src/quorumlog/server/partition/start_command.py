@@ -2,8 +2,7 @@
 batch.
 
 The leader of the partition appends it for retention, compaction and uploads to object storage, and
-every replica applies it (``machine.py``). The *client state* is what clients have stored in the
-partition besides records, such as checkpoints. The *catalog* lists the partition's objects.
+every replica applies it (``machine.py``).
 
 ======  ====  =================  ===============================================================
 byte    size  field              meaning (little-endian)

@@ -1,6 +1,6 @@
 """Kafka's transactions in one replica: what readers may see, and what the leader accepts.
 
-A *coordinator* decides each transaction, at a *revision* of its table, and then sends its end to
+A coordinator decides each transaction, at a revision of its table, and then sends its end to
 the partitions. A batch opens a transaction only with a *confirmation* of the coordinator that the
 partition belongs to it. Otherwise a late batch would open one that no end follows (KIP-890)::
 

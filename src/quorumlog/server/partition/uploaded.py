@@ -1,6 +1,6 @@
 """The records of a replica that are only in the bucket, and where the partition starts and ends.
 
-A topic with object storage moves its old records to a bucket. The partition's *catalog*, a part of
+A topic with object storage moves its old records to a bucket. The partition's catalog, a part of
 its replicated state, lists their objects::
 
     deleted | only in the bucket   | in the local log |
@@ -10,11 +10,11 @@ Fetches and the key index come here for the offsets before the local log. ``cata
 newest objects, which are known without a request to the bucket.
 
 Objects can disappear during a read: retention deletes the oldest ones, which raises
-``catalog.first_number``, and an *erasure* rewrites objects without their deleted records, which
+``catalog.first_number``, and an erasure rewrites objects without their deleted records, which
 changes ``catalog.generation``. A replica is *serving* if it leads, and has applied all commands of
 earlier terms.
 
-The *stable offset* is the first offset of the oldest open transaction, or else the high watermark.
+The stable offset is the first offset of the oldest open transaction, or else the high watermark.
 Kafka calls it the last stable offset. All records before it have their outcome, and it never
 decreases::
 

@@ -1,9 +1,8 @@
 """Finds the tombstones and truncations in a log, and removes what they delete from batches.
 
-A tombstone deletes all earlier records of its key. A *truncation* is a command that deletes those
-before a given offset. Erasure (``tiering/erasure.py``) removes such records from a partition's
-objects in the bucket, at its leader. In each round it first collects the deletions of a part of the
-log, and then passes the batches of old objects through them.
+A tombstone deletes all earlier records of its key. Erasure (``tiering/erasure.py``) removes such
+records from a partition's objects in the bucket, at its leader. In each round it first collects the
+deletions of a part of the log, and then passes the batches of old objects through them.
 
 The rules are those of local compaction with ``keeps_history``: all other records stay, and so do
 the tombstones. Nothing here makes a request.

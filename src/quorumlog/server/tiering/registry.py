@@ -4,7 +4,7 @@ A leader uploads only when it finds the objects of all nodes of the partition. O
 another bucket, or with a folder that only it can see, would take the only copy of the records.
 
 ======================================  ========================================================
-``CLUSTER/nodes/NODE``                  the *announcement* of a node: its token, and its keys
+``CLUSTER/nodes/NODE``                  the announcement of a node: its token, and its keys
 ``CLUSTER/partitions/RAFT_GROUP``       says that this partition may have objects
 ======================================  ========================================================
 

@@ -1,7 +1,7 @@
 """The coordinator of Kafka's transactions (docs/design/transactions.md).
 
 One table has all transactional ids (``protocol/transaction_keys.py``), and its leader is the
-*coordinator*. In reading order:
+coordinator. In reading order:
 
 - ``rules`` decides what each request does to an id. It does no I/O.
 - ``led_table`` stores the decisions, and ``coordinator`` answers when they are committed.

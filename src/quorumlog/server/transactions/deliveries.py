@@ -8,7 +8,7 @@ the same order.
 The groups of a commit come after its partitions. So a consumer that starts at the new positions
 finds all records of the transaction, such as the changelog of its state.
 
-A deleted topic is *kept* for some time, and can come back. Its ends wait for that, or for its
+A deleted topic is kept for some time, and can come back. Its ends wait for that, or for its
 purge, but nothing waits for them.
 """
 

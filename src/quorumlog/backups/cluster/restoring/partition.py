@@ -7,8 +7,7 @@ the result is only the log at the point of the restore. Otherwise it has three r
               deleted     the history, in pieces    the local log
                           -> to the new bucket      -> to the disks
 
-A *hole* is a range of the history that no piece has. The catalog in the log tells which records
-were in objects.
+A *hole* is a range of the history that no piece has.
 
 The local log is one that a node has had at the point, so it needs no more disk space than the
 original. For a point between two backups, that log may exist only in objects of the later one. Then

@@ -3,7 +3,7 @@
 The records cannot be produced again, because a leader would give them new times and offsets. So
 each replica gets the log itself:
 
-1. The topic is *staged*: the metadata has it as a deleted topic, so no node opens its replicas.
+1. The topic is staged: the metadata has it as a deleted topic, so no node opens its replicas.
 2. The records that were in object storage go through a node to the cluster's bucket.
 3. Each replica gets the batches, and writes them to its files
    (:mod:`quorumlog.server.broker.backups.staging`).

@@ -7,7 +7,7 @@ The manifest of a backup does not name each copy, but *lists* of copies, which
 :meth:`ObjectCopies.save` writes.
 
 A copy has the format of the bucket, and the encryption key of the backup. If the original has that
-key too, a node checks it, and the *store* (the service that has the bucket) copies it. Otherwise a
+key too, a node checks it, and the store (the service that has the bucket) copies it. Otherwise a
 node decrypts it, and this process, which takes the backup, encrypts it. Later backups use the same
 copy, until the partition deletes or rewrites the original.
 

@@ -9,7 +9,7 @@ With each response the command learns enough to decide whether the log still con
 term before the requested index, and how far compaction has come.
 
 ``api/backup_service.py`` calls :class:`LogReading` on the node's event loop. The *state* is a
-snapshot of the state machine of the Raft group. A deleted topic is *kept* for some time, during
+snapshot of the state machine of the Raft group. A deleted topic is kept for some time, during
 which its deletion can be undone.
 """
 

@@ -1,6 +1,6 @@
 """Writes the replicas and the objects of a topic that is being restored (``topic restore``).
 
-Such a topic is *staged*: the metadata has it as a deleted one that is kept. So no node opens its
+Such a topic is staged: the metadata has it as a deleted one that is kept. So no node opens its
 replicas, one command brings it into service, and the files of an abandoned restore are purged.
 
 The restoring command sends the batches of each partition to each of its nodes, without Raft. It may

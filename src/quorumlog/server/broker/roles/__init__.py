@@ -16,7 +16,7 @@ In this package, *group* means a Raft group. Further terms:
 
 - A ``Draft`` is a batch of records that has no offsets yet.
 - The *high watermark* is the offset after the last committed record.
-- The *stable offset* is where readers stop: at the first open transaction of Kafka, or else at the
+- The stable offset is where readers stop: at the first open transaction of Kafka, or else at the
   high watermark (``partition/uploaded.py``). Clients get it in the field ``high_watermark``.
 - A *read barrier* confirms with a majority that this node still leads. Without it, a deposed leader
   could answer from an old state.

@@ -10,7 +10,7 @@ This module decides when to plan and what to begin; :mod:`.balance_plan` chooses
 3. In each later call, take the next moves of the plan, check that they are still safe, and propose
    them as one command. When none is left, begin again with step 1.
 
-The *preferred leader* is the first replica of a partition, so changing it copies no data.
+The preferred leader is the first replica of a partition, so changing it copies no data.
 A node is *active* unless an operator drains or removes it. Only active nodes get replicas.
 """
 

@@ -9,7 +9,7 @@ difference between the model and the real placement. :mod:`.balance` carries tha
 1. Racks: spread the replicas of each partition over the racks.
 2. Disks: move the largest replicas off each disk that is almost full.
 3. Counts and bytes: move replicas from the nodes with most to the nodes with fewest.
-4. Leaders: reorder replicas, until each node is the first replica, and so the *preferred leader*,
+4. Leaders: reorder replicas, until each node is the first replica, and so the preferred leader,
    of about the same number of partitions. This copies nothing.
 
 A *pinned* partition was placed by an operator. It counts as load, but never moves.

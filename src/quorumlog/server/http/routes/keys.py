@@ -1,6 +1,6 @@
 """The keys of topics with a key index, which are the streams of an event store.
 
-In such a topic, the records of each key are numbered: their *versions*. These routes list the keys,
+In such a topic, the records of each key are numbered: their versions. These routes list the keys,
 read the records of one key, and append a record if the key is at an expected version.
 """
 

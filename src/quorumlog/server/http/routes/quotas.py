@@ -1,7 +1,5 @@
 """The routes that list, set and delete quotas, and list the clients that are connected.
 
-A quota limits what its *subject* can use: a principal, or the topics whose names have a prefix.
-
 Each handler passes its request on to ``call.client``, a client with the permissions of the caller.
 In ``route``, ``needs`` names the gRPC methods whose rules decide who may use the route, and
 ``members`` are the members of the JSON body. ``call.reserve`` reserves memory for a response that

@@ -1,6 +1,6 @@
 """Runs the consumer groups of Kafka's clients whose tables this node leads.
 
-The node that leads the table of a group is its *coordinator*, for one Raft term at a time. *Native*
+The node that leads the table of a group is its *coordinator*, for one Raft term at a time. Native
 members use quorumlog's own client, and keep their state in the same table.
 
 A group is loaded by its first request, and stays in memory while it has members and the term lasts.

@@ -1,7 +1,7 @@
 """The members of a group that the node assigns, as keys of the group's table.
 
-Such a group is a native one (``groups/assignor.py``): each member has a *seat*, and the keys of the
-seat say which partitions it owns, and which of them are *recalled*. A native member watches these
+Such a group is a native one (``groups/assignor.py``): each member has a seat, and the keys of the
+seat say which partitions it owns, and which of them are recalled. A native member watches these
 keys itself. For Kafka's members the coordinator does that, and stores what it has told each of them
 in the member's key. So the next coordinator continues without a rebalance.
 

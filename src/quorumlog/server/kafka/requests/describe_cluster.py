@@ -1,8 +1,7 @@
 """DescribeCluster: the id of the cluster and its running brokers.
 
-Admin clients send it. A *broker* is a running node with a Kafka port. Clients send administrative
-requests to the broker that is named as the *controller*. Every node takes those, so each names
-itself.
+Admin clients send it. Clients send administrative requests to the broker that is named as the
+*controller*. Every node takes those, so each names itself.
 """
 
 from typing import Final

@@ -16,7 +16,7 @@ further. During a replay, the node also prepares the next batches between two re
 (``read_ahead.py``).
 
 A *hole* is a run of offsets whose records are compacted or aborted. If a partition ends in one, a
-consumer would never reach its end. So newer clients get a *marker* at the last offset, which moves
+consumer would never reach its end. So newer clients get a marker at the last offset, which moves
 their position without a record. Older clients would pass a marker to their program as a record, so
 they are told that the partition ends before the hole.
 """

@@ -4,9 +4,7 @@
 :class:`NodePeerPort` with its name. Most members only pass the request on to one part. This module
 itself decides whether a new node may join the cluster.
 
-``Bootstrap`` forms or joins the cluster, and has this node's stored *identity*. A *seat* is the id,
-name and address of a node. *Tags* are the names and values that gossip spreads about a node, and
-*long tags* are those that do not fit into gossip.
+``Bootstrap`` forms or joins the cluster, and has this node's stored identity. *
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,7 @@
 """The metrics of the checkpoints in the partitions that a node leads.
 
 A *checkpoint* is a named offset that a consumer stores in a partition, to continue there later. Its
-*lag* is the number of records after it, and the age of the oldest of these. Checkpoints with one
+lag is the number of records after it, and the age of the oldest of these. Checkpoints with one
 name in several partitions of a topic are reported together. ``group`` is the Raft group of a
 partition.
 

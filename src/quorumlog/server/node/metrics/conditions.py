@@ -10,9 +10,9 @@ need the reports of several nodes, and that about two replicas.
 
 ``problems.py`` calls :func:`problems_of`. :data:`CONDITIONS` at the end lists all conditions.
 
-A *family* is one metric, and it has one *series* for each combination of its labels. ``History``
-has their present values, and earlier ones for the families in :data:`OVER_TIME`. Beyond a limit on
-the number of names, a metric has one series with the label ``OTHER`` for all further names.
+``History`` has the present values of the metrics, and earlier ones for the families in
+:data:`OVER_TIME`. Beyond a limit on the number of names, a metric has one series with the label
+``OTHER`` for all further names.
 """
 
 from collections import Counter

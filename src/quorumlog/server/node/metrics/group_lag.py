@@ -1,7 +1,7 @@
 """The metrics of the consumer groups and queues whose tables a node leads.
 
-Each consumer group or queue stores its *positions*, the offsets up to which it has read, in an
-internal table. Its *lag* is what follows these positions. The table does not know that, so a
+Each consumer group or queue stores its positions, the offsets up to which it has read, in an
+internal table. Its lag is what follows these positions. The table does not know that, so a
 measurement has three steps:
 
 1. Read the positions from the table, which this node leads.
@@ -13,7 +13,7 @@ For example, a consumer group is at position 70 in a partition that ends at 100.
 records, and its lag in seconds is the age of record 70. A queue with that position may also have 5
 unfinished records before it. Its lag is then 35, and the age is that of the oldest of these.
 
-A queue moves the records that it gives up to a topic of *dead letters*. To *redrive* them is to let
+A queue moves the records that it gives up to a topic of dead letters. To redrive them is to let
 the queue read that topic up to some offset, ``PartitionProgress.end``. The members of a consumer
 group count their dead letters in its table, in *tallies*.
 

@@ -2,7 +2,7 @@
 
 Some problems show only in a change, such as "more than five elections in 15 minutes". A node must
 find them without Prometheus (``conditions.py``), so it keeps a reading of these metrics every 30 s,
-for an hour. A *family* is one metric, with a *series* for each combination of its labels.
+for an hour.
 
 ``problems.py`` owns the one :class:`History` of a node, and calls ``add`` after each collection of
 the metrics. The *present* values are those of the last such call.

@@ -1,8 +1,7 @@
 """The metrics of quotas, and of the connections of clients.
 
-A quota limits what a *subject*, such as a principal, may use. It has several limits, each with a
-name. For each subject and name, the metrics have the limit, the use, and for a rate the time for
-which requests were delayed.
+The quota of a subject has several limits, each with a name. For each subject and name, the metrics
+have the limit, the use, and for a rate the time for which requests were delayed.
 """
 
 from collections import Counter

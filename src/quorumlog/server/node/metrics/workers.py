@@ -6,7 +6,7 @@ Prometheus asks only worker 0. That gets the text of each other worker, and adds
     worker 0:  process_open_fds 31            process_open_fds{worker="0"} 31
     worker 1:  process_open_fds 27     ──>    process_open_fds{worker="1"} 27
 
-The format demands that all series of a metric, a *family*, follow its one heading. So the texts are
+The format demands that all series of a metric, a family, follow its one heading. So the texts are
 cut at the headings, and joined family by family.
 """
 

@@ -1,8 +1,7 @@
 """The directories of the workers of a node.
 
-A node can run as several processes, its *workers*, which are numbered from 0. Worker 0 has the data
-directory itself, so a node gets more workers without any conversion. Each *further* worker has
-``workers/NUMBER`` in it.
+The workers of a node are numbered from 0. Worker 0 has the data directory itself, so a node gets
+more workers without any conversion. Each *further* worker has ``workers/NUMBER`` in it.
 """
 
 from typing import Final

@@ -4,9 +4,8 @@ Each worker is a process with its own directory, name and ports. Worker 0 has th
 node itself. Worker N adds 2 x N to each port: if the node listens at 7400, worker 1 listens at
 7402. Only worker 0 serves HTTP.
 
-A *further* worker is any but worker 0. ``supervisor.py`` calls :func:`check_ports` before it starts
-them, and :func:`config_of` for each. The *stream port* is a TCP port to which nodes and clients
-move their busy gRPC streams.
+``supervisor.py`` calls :func:`check_ports` before it starts the workers, and :func:`config_of` for
+each. The *stream port* is a TCP port to which nodes and clients move their busy gRPC streams.
 """
 
 from collections.abc import Iterator

@@ -1,10 +1,10 @@
 """Runs a node as several processes, so that it can use several cores.
 
-Each process is a *worker*, and is a node of its own inside the cluster. The *supervisor* is the
-process of ``quorumlog serve``. It starts the workers, starts them again when they end, and stops
-them. It has no port and takes no part in the cluster: it knows only what the workers report
-(``messages.py``). A *further* worker is any but worker 0. Each process gets its ``Assignment`` as
-the first line on a socket, and then sends a ``Report`` on that socket at intervals.
+Each worker is a node of its own inside the cluster. The *supervisor* is the process of ``quorumlog
+serve``. It starts the workers, starts them again when they end, and stops them. It has no port and
+takes no part in the cluster: it knows only what the workers report (``messages.py``). Each process
+gets its ``Assignment`` as the first line on a socket, and then sends a ``Report`` on that socket at
+intervals.
 
 1. Worker 0 starts first, because it locks the data directory, and forms or joins the cluster.
 2. A further worker that has a directory starts as soon as worker 0 has reported.

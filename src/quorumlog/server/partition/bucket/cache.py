@@ -1,7 +1,7 @@
 """Keeps what was downloaded in a limited amount of memory, and downloads nothing twice at once.
 
-``BucketReader`` (``reader.py``) keeps pieces of the objects in a node's bucket here: *blocks*,
-which have batches, and *heads*, which describe the blocks of an object. It reads ahead with
+``BucketReader`` (``reader.py``) keeps pieces of the objects in a node's bucket here: blocks,
+which have batches, and heads, which describe the blocks of an object. It reads ahead with
 ``has_room_ahead`` and ``start``. Only the event loop uses the cache. A key passes through three
 states::
 

@@ -17,7 +17,6 @@ offset  size  field     meaning
 
 In an object with records, the extents describe the blocks that follow the head. A block consists of
 whole batches of the log. A page of the catalog is only a head, whose extents describe objects.
-The *catalog* is the list of the objects of a partition (``catalog.py``).
 
 With a key, the extents and each block are encrypted by themselves (``SegmentCipher.seal``).
 """

@@ -1,15 +1,13 @@
 """Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays.
 
 A node uses :class:`BucketReader` when a consumer, a key index or an erasure needs records from
-before the start of the local log. The caller passes the partition's *catalog*, which lists its
-objects. A read takes three steps, and each download goes through one cache:
+before the start of the local log. The caller passes the partition's catalog. A read takes three
+steps, and each download goes through one cache:
 
-1. Find the object. The catalog describes the newest objects itself, and the others in *pages* in
+1. Find the object. The catalog describes the newest objects itself, and the others in pages in
    the bucket, among which the reader makes a binary search.
-2. Download the object's *head*, which describes its *blocks*.
+2. Download the object's head, which describes its blocks.
 3. Download the blocks with the wanted batches.
-
-An *extent* describes an object or a block: its offsets, last index, times and size.
 
 A cluster that was restored from backups of nodes reads objects in the folder of the old cluster.
 That cluster may have rewritten one since, to erase records. So if an object in another cluster's

@@ -6,8 +6,8 @@ its own *token* to its bucket, its *announcement*, and the nodes compare what th
 report travels as a part of ``Usage``, and ``tiering/identity.py`` draws the
 conclusions.
 
-A token is new for each start of a node. A *catalog* lists the objects of a partition. ``Usage`` is
-the call with which a node asks another one for the disk space of its replicas.
+A token is new for each start of a node. ``Usage`` is the call with which a node asks another one
+for the disk space of its replicas.
 """
 
 from collections.abc import Collection, Mapping
