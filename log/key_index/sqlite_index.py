@@ -50,14 +50,10 @@ _OF_THE_SURROUNDINGS: Final = frozenset(
 
 class SqliteIndex:
     """The file at ``path``, for one thread at a time. A corrupt file knows nothing. If the file
-    cannot be read for another reason, a query raises StorageError.
-
-    Attributes:
-        remove: deletes the file. Raises OSError.
-    """
+    cannot be read for another reason, a query raises StorageError."""
 
     def __init__(self, path: str, remove: Callable[[], None]) -> None:
-        self.remove = remove
+        self._remove = remove
         self._path = path
         self._connection: sqlite3.Connection | None = None
         self._is_corrupt = False
@@ -92,6 +88,10 @@ class SqliteIndex:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+
+    def remove(self) -> None:
+        """Delete the file. Raises OSError."""
+        self._remove()
 
     def _first_row(self, query: str, *parameters: bytes | int) -> Any:
         if self._is_corrupt:

@@ -21,7 +21,6 @@ from quorumlog.log.format.loops import key_index
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.sqlite_index import SqliteIndex
     from quorumlog.log.segments.key_ring import KeyRing
 
 
@@ -127,6 +126,18 @@ class DamagedIndex(Exception):
     """The contents of the store are damaged. The index has to be rebuilt."""
 
 
+class Predecessor(Protocol):
+    """What a build needs of the index that it replaces. ``sqlite_index.py`` has the details."""
+
+    def covered(self) -> Covered: ...
+
+    def version_at(self, key: bytes, offset: int, counted: int) -> int: ...
+
+    def disconnect(self) -> None: ...
+
+    def remove(self) -> None: ...
+
+
 class KeyStore(Protocol):
     """The storage of one key index. Any thread may call it, but only one at a time changes it.
 
@@ -138,7 +149,7 @@ class KeyStore(Protocol):
     ``cached_reads.cached``, a query raises WouldBlock instead of waiting for the disk.
     """
 
-    predecessor: "SqliteIndex | None"
+    predecessor: Predecessor | None
     """The index of release 0.6 or earlier that this store is going to replace."""
 
     def open(self, keys: "KeyRing | None") -> None:
@@ -280,7 +291,7 @@ class RowBudget:
 class MemoryKeyStore:
     """A store for logs in memory. It is also the model against which the runs are tested."""
 
-    predecessor: "SqliteIndex | None" = None
+    predecessor: Predecessor | None = None
 
     def __init__(self) -> None:
         self.clear()

@@ -35,13 +35,13 @@ from quorumlog.log.key_index.store import (
     DamagedIndex,
     Entry,
     Found,
+    Predecessor,
     Removals,
     RowBudget,
 )
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.sqlite_index import SqliteIndex
     from quorumlog.log.segments.key_ring import KeyRing
 
 _FLUSH_S: Final = 5.0
@@ -67,7 +67,7 @@ class RunKeyStore:
     are in the directory ``path``, which is the data directory ``root`` or below it."""
 
     def __init__(self, disk: Disk, root: str, path: str, budget: RowBudget | None = None) -> None:
-        self.predecessor: SqliteIndex | None = None
+        self.predecessor: Predecessor | None = None
         self._layers = Layers(disk, root, path, budget)
         self._read = self._layers.read
         self._flush_at_s: float | None = None
