@@ -109,7 +109,9 @@ def _checked_cleanup(metadata: MetadataState, name: str, partition: int, led: Le
     has_objects = catalog is not None and catalog.has_records
     if config.table:
         raise InvalidArgument(f"topic {name!r} is a table, which compacts itself")
-    if config.cleanup not in (SCAVENGE, COMPACT):
+    if config.cleanup == SCAVENGE:
+        return SCAVENGE
+    if config.cleanup != COMPACT:
         alter = command_line("quorumlog topic alter {} --cleanup scavenge", name)
         advice = (
             f"for an event store, run `{alter}` first, which is permanent"
@@ -117,12 +119,12 @@ def _checked_cleanup(metadata: MetadataState, name: str, partition: int, led: Le
             else "`quorumlog topic trim` deletes its oldest records"
         )
         raise InvalidArgument(f"topic {name!r} has cleanup delete, so it keeps all keys: {advice}")
-    elif has_objects:
+    if has_objects:
         raise InvalidArgument(
             f"topic {name!r} has records in object storage, which cleanup compact does not change: "
             "`quorumlog topic trim` deletes them"
         )
-    elif config.min_compaction_lag_ms > TopicConfig().min_compaction_lag_ms:
+    if config.min_compaction_lag_ms > TopicConfig().min_compaction_lag_ms:
         # The readers of such a topic count on every update of a key, not only on deleted ones.
         raise InvalidArgument(
             f"topic {name!r} keeps replaced records for {config.min_compaction_lag_ms} ms, which "
