@@ -127,7 +127,7 @@ def _to_json(value: object) -> bytes:
         # Half of a surrogate pair, which JSON can only represent as an escape.
         data = _ESCAPED.encode(value).encode()
         # Two halves in a row would be read as one character.
-        check_read_back(value, data, json.loads)
+        check_read_back(value, data, _from_json)
     except ValueError as error:
         if not str(error).startswith("Out of range float"):
             raise
@@ -168,7 +168,16 @@ _find_converted_key: Final = re.compile(
 at each key of the value."""
 
 
-JSON: Final[Codec[Any]] = Codec(_to_json, json.loads, verify=False)
+def _from_json(data: bytes) -> Any:
+    try:
+        # Faster than `json.loads(data)`, which first finds out the encoding.
+        return json.loads(data.decode())
+    except ValueError:
+        # Stored values cannot be converted, and may have a byte order mark, or be UTF-16 or UTF-32.
+        return json.loads(data)
+
+
+JSON: Final[Codec[Any]] = Codec(_to_json, _from_json, verify=False)
 """The codec for JSON. Pass ``codec=quorumlog.JSON`` to both the writer and the readers.
 
 It encodes values in UTF-8: dicts with str keys, lists, str, numbers, True, False, and None
