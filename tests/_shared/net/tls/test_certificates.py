@@ -102,9 +102,9 @@ def test_the_old_files_remain_in_use_until_all_new_ones_fit(ours):
 
 def test_a_node_does_not_replace_its_certificate_with_an_expired_one(ours):
     certificates = NodeCertificates(ours.node)
-    old, expires_s = certificates.current(), certificates.expires_s
+    old, lifetimes = certificates.current(), certificates.lifetimes(0)
     replace_certificate(ours.node, ours.issue("old", "127.0.0.1", lifetime=EXPIRED))
-    assert (certificates.current(WAIT_S), certificates.expires_s) == (old, expires_s)
+    assert (certificates.current(WAIT_S), certificates.lifetimes(0)) == (old, lifetimes)
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,12 @@ import textwrap
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from quorumlog import ConfigError, Tls
 from quorumlog._shared.net.tls.certificates import Certificates, NodeCertificates, _shake_hands
 from quorumlog._shared.net.tls.grpc_trial import try_as_node
-from quorumlog._shared.net.tls.pem import Pem, certificates_in
+from quorumlog._shared.net.tls.pem import Pem, described
 from quorumlog._shared.net.tls.session import TlsSession
 from support.openssl import OpenSsl
 
@@ -163,14 +164,33 @@ def test_explicit_parameters_are_not_taken_for_their_curve(tmp_path):
     openssl = OpenSsl(tmp_path)
     openssl("ecparam -name prime256v1 -param_enc explicit -genkey -out own.key")
     data = openssl("req -config /dev/null -x509 -key own.key -subj /CN=own")
-    assert "explicit parameters" in certificates_in(data, "own.pem")[0].key_kind
+    assert "explicit parameters" in described([data])[0].key_kind
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_client_can_trust_a_public_root_with_the_serial_number_0(tmp_path):
+def test_the_serial_number_0_causes_no_warning(tmp_path):
     openssl = OpenSsl(tmp_path)
     openssl.issue("authority", "ca", more="-set_serial 0")
-    assert Certificates(openssl.issue("client", "own", "ca")).current().pem.ca
+    Certificates(openssl.issue("client", "own", "ca", more="-set_serial 0"))
+    node = NodeCertificates(openssl.issue("node", "node", "ca", more="-set_serial 0"))
+    assert set(node.lifetimes(0)) == {"node", "authority"}
+
+
+def test_an_authority_with_a_name_that_only_openssl_reads_stops_nobody(tmp_path):
+    openssl = OpenSsl(tmp_path)
+    (tmp_path / "old.cnf").write_text("[req]\nstring_mask=nombstr\n")
+    openssl.issue("authority", "ca", more="-config old.cnf -subj /CN=Our-Company")
+    # A PrintableString must not have an underscore. Nothing verifies the signature of a root.
+    der = openssl("x509 -in ca.pem -outform DER").replace(b"Our-Company", b"Our_Company")
+    (tmp_path / "ca.pem").write_text(ssl.DER_cert_to_PEM_cert(der))
+    with capture_logs() as logs:
+        assert Certificates(openssl.issue("client", "own", "ca")).own_problem() == ""
+        node = NodeCertificates(openssl.issue("node", "node", "ca", more="-days 3"))
+        node.try_with_grpc()
+        node.reload()
+    [(kind, lifetime)] = node.lifetimes(0).items()
+    assert (kind, round((lifetime.end_s - lifetime.begin_s) / 86_400)) == ("node", 3)
+    assert [each["event"] for each in logs] == ["authority_not_watched"]
 
 
 @pytest.mark.long

@@ -18,6 +18,7 @@ import ssl
 import threading
 import time
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
@@ -29,7 +30,7 @@ from quorumlog._base.runtime.logger import get_logger
 from quorumlog._base.runtime.rate_limit import RateLimit
 from quorumlog._shared.net.tls.contexts import Loaded, load, new_context, use_key_pair
 from quorumlog._shared.net.tls.grpc_trial import try_as_client, try_as_node
-from quorumlog._shared.net.tls.pem import Pem
+from quorumlog._shared.net.tls.pem import Pem, described
 from quorumlog._shared.net.tls.session import TlsSession
 from quorumlog._shared.net.tls.settings import NODE_NAME, Tls
 from quorumlog.errors import ConfigError, Unavailable
@@ -87,8 +88,10 @@ class Certificates:
         self._thread: threading.Thread | None = None
         # A key that gRPC can load does no harm if nodes ask for no certificate. If they do, the
         # diagnosis of the first connection names the cause.
-        if files.cert and self._loaded.shown[0].key_kind not in _AUTHORITY_KEYS:
-            self.try_with_grpc()
+        if files.cert:
+            own = described(self._loaded.shown[:1])
+            if not own or own[0].key_kind not in _AUTHORITY_KEYS:
+                self.try_with_grpc()
 
     def current(self, wait_s: float = 0.0) -> Loaded:
         """Return the last state of the files that has passed the checks. If they have changed,
@@ -269,11 +272,6 @@ class NodeCertificates(Certificates):
     def accepts_clear_text(self) -> bool:
         return self.mode != "require"
 
-    @property
-    def expires_s(self) -> float:
-        """When the certificate in use expires, in seconds since 1970."""
-        return self._loaded.shown[0].lifetime.end_s
-
     def lifetimes(self, now_s: float) -> dict[str, Lifetime]:
         """Return the lifetimes of ``node`` and, unless it has none in use, of the ``authority``
         that has to be replaced first. This reads no file.
@@ -283,9 +281,8 @@ class NodeCertificates(Certificates):
         (:func:`in_use` has the limits).
         """
         loaded = self._loaded
-        own, *issuers = loaded.chain
-        shown = [issuer.lifetime for issuer in issuers if issuer not in loaded.trusted]
-        found = {"node": min([own.lifetime, *shown], key=lambda lifetime: lifetime.end_s)}
+        shown = [issuer.lifetime for issuer in loaded.chain[1:] if issuer not in loaded.trusted]
+        found = {"node": min([loaded.lifetime, *shown], key=lambda lifetime: lifetime.end_s)}
         if authorities := in_use([trusted.lifetime for trusted in loaded.trusted], now_s):
             found["authority"] = min(authorities, key=lambda lifetime: lifetime.warning_s)
         return found
@@ -313,7 +310,7 @@ class NodeCertificates(Certificates):
         """Log changes of the files even without new connections, and warn before the expiry."""
         hourly = RateLimit(3600)
         while True:
-            lifetime = self.current().shown[0].lifetime
+            lifetime = self.current().lifetime
             if time.time() > lifetime.warning_s and hourly.allows(time.monotonic()):
                 at = datetime.fromtimestamp(lifetime.end_s, UTC).isoformat()
                 _log.warning("certificate_expires", cert=self.files.cert, at=at, hint="replace it")
@@ -321,14 +318,14 @@ class NodeCertificates(Certificates):
 
     def _load(self, source: Pem) -> Loaded:
         loaded = super()._load(source)
-        _ = loaded.chain  # raises now, and not later in `lifetimes`
         own = self._connect_to_self(loaded, NODE_NAME)
         # The handshake also accepts a wildcard or a common name, but other nodes would not.
         if ("DNS", NODE_NAME) not in own.get("subjectAltName", ()):
             raise ConfigError(f"{self.files.cert} {_not_for(NODE_NAME)}")
         if self._host:
             self._connect_to_self(loaded, self._host)
-        return loaded
+        begin_s, end_s = map(ssl.cert_time_to_seconds, (own["notBefore"], own["notAfter"]))
+        return replace(loaded, lifetime=Lifetime(begin_s, end_s))
 
     def _try(self, loaded: Loaded) -> str:
         failure = try_as_node(loaded.pem, [NODE_NAME, self._host] if self._host else [NODE_NAME])
@@ -340,6 +337,13 @@ class NodeCertificates(Certificates):
                 ca=self.files.ca,
                 error=f"gRPC refuses the certificates of an authority with the key {min(unusual)}",
                 hint=_USE_OTHER_KEY,
+            )
+        if len(loaded.trusted) < len(loaded.authorities) and not failure:
+            _log.warning(
+                "authority_not_watched",
+                ca=self.files.ca,
+                error="the lifetime of an authority cannot be read, because it violates RFC 5280",
+                hint="it is used, but nothing warns before it expires",
             )
         return failure
 

@@ -16,24 +16,26 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 
+from quorumlog._base.runtime.lifetimes import Lifetime
 from quorumlog._base.runtime.system import file_in_memory
 from quorumlog._shared.net.tls.pem import (
     Certificate,
     Pem,
     certificate_blocks,
-    certificates_in,
     chain_of,
     damaged_certificate,
-    joined,
+    described,
     key_in,
 )
 from quorumlog._shared.net.tls.settings import Tls
 from quorumlog.errors import ConfigError
 
 _DESCRIPTORS: Final = "/proc/self/fd"
+_NOT_WATCHED: Final = Lifetime(-inf, inf)
 
 _OTHER_KEY: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
 _TOO_WEAK: Final = {
@@ -50,29 +52,30 @@ class Loaded:
     Attributes:
         source: as they were read.
         pem: only their blocks, with the own certificate first.
-        shown: the certificates in ``pem.cert``.
+        authorities: the blocks in ``pem.ca``.
+        shown: the blocks in ``pem.cert``.
+        lifetime: that of the own certificate. Only a node finds it out, in a handshake with itself.
     """
 
-    files: Tls
     source: Pem
     pem: Pem
-    shown: list[Certificate]
+    authorities: list[bytes]
+    shown: list[bytes]
     client_context: ssl.SSLContext
     server_context: ssl.SSLContext
+    lifetime: Lifetime = _NOT_WATCHED
 
     @cached_property
     def trusted(self) -> list[Certificate]:
-        """The certificates in the file of authorities. Raises ConfigError.
-
-        They are described only on demand, because a client may trust the bundle of its system.
-        ``cryptography`` warns of some public roots in it, whose serial number is 0.
-        """
-        return certificates_in(self.pem.ca, self.files.ca)
+        """The authorities, described on demand: a client may trust the bundle of its system."""
+        return described(self.authorities)
 
     @cached_property
     def chain(self) -> list[Certificate]:
-        """The own certificate, and then its authorities from both files. Raises ConfigError."""
-        return chain_of(self.shown, self.trusted)
+        """The own certificate, and then its authorities from both files, as far as they can be
+        described."""
+        own = described(self.shown[:1])
+        return chain_of([*own, *described(self.shown[1:])], self.trusted) if own else []
 
 
 def load(source: Pem, files: Tls) -> Loaded:
@@ -80,21 +83,27 @@ def load(source: Pem, files: Tls) -> Loaded:
     ConfigError, which names one of ``files``."""
     authorities = certificate_blocks(source.ca, files.ca)
     client, server = map(new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-    for number, block in enumerate(authorities, 1):
-        try:
-            for context in (client, server):
-                context.load_verify_locations(cadata=block.decode())
-        except ssl.SSLError as error:
-            raise damaged_certificate(number, files.ca) from error
+    _trust(authorities, files.ca, client, server)
     pem = Pem(b"".join(authorities), b"", b"")
     shown = []
     if files.cert:
-        shown = certificates_in(source.cert, files.cert, are_shown=True)
+        shown = certificate_blocks(source.cert, files.cert, are_shown=True)
+        # In a context that is thrown away, only to name a damaged certificate.
+        _trust(shown, files.cert, new_context(ssl.PROTOCOL_TLS_CLIENT))
         key = key_in(source.key, files.key)
         shown = _own_first(shown, key, files)
-        pem = Pem(pem.ca, joined(shown), key)
+        pem = Pem(pem.ca, b"".join(shown), key)
         use_key_pair(pem, files, client, server)
-    return Loaded(files, source, pem, shown, client, server)
+    return Loaded(source, pem, authorities, shown, client, server)
+
+
+def _trust(blocks: list[bytes], path: str, *contexts: ssl.SSLContext) -> None:
+    for number, block in enumerate(blocks, 1):
+        try:
+            for context in contexts:
+                context.load_verify_locations(cadata=block.decode())
+        except ssl.SSLError as error:
+            raise damaged_certificate(number, path) from error
 
 
 def new_context(protocol: Any) -> ssl.SSLContext:
@@ -134,14 +143,14 @@ class _OtherKey(Exception):
     """The key is not that of the first certificate."""
 
 
-def _own_first(shown: list[Certificate], key: bytes, files: Tls) -> list[Certificate]:
+def _own_first(shown: list[bytes], key: bytes, files: Tls) -> list[bytes]:
     """Move the certificate of ``key`` to the front. The order of the others does not matter."""
     # OpenSSL accepts a key only for the first certificate, so each one is tried in that place.
     for own in shown:
         ordered = list(dict.fromkeys([own, *shown]))
         with contextlib.suppress(_OtherKey):
             use_key_pair(
-                Pem(b"", joined(ordered), key), files, new_context(ssl.PROTOCOL_TLS_CLIENT)
+                Pem(b"", b"".join(ordered), key), files, new_context(ssl.PROTOCOL_TLS_CLIENT)
             )
             return ordered
     raise ConfigError(f"the key {files.key} does not belong to the certificate {files.cert}")

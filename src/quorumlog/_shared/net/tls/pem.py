@@ -11,7 +11,9 @@ it.
 
 import base64
 import re
+import warnings
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._base.quoting import shell_word
@@ -94,20 +96,19 @@ def certificate_blocks(data: bytes, path: str, *, are_shown: bool = False) -> li
     return found
 
 
-def certificates_in(data: bytes, path: str, *, are_shown: bool = False) -> list[Certificate]:
-    """Describe the certificates of :func:`certificate_blocks`. Raises ConfigError."""
+def described(blocks: Iterable[bytes]) -> list[Certificate]:
+    """Describe the certificates that ``cryptography`` can read. It refuses small violations of
+    RFC 5280 that OpenSSL accepts, and a missing description must not stop a node or a client."""
     # Not at the top, because a client without a certificate of its own does not need it.
     from cryptography import x509
 
+    # Public roots have the serial number 0 too, which their users cannot change. The filter applies
+    # only to this module, and stays, because `catch_warnings` is not safe with threads.
+    warnings.filterwarnings("ignore", category=UserWarning, module=re.escape(__name__))
     found = []
-    for number, block in enumerate(certificate_blocks(data, path, are_shown=are_shown), 1):
-        try:
-            found.append(_described(block, x509.load_pem_x509_certificate(block)))
-        except (ValueError, x509.InvalidVersion) as error:
-            raise ConfigError(
-                f"certificate {number} in {path} is damaged, or violates RFC 5280 ({error}): copy "
-                "the file again, or issue another certificate"
-            ) from error
+    for block in blocks:
+        with suppress(ValueError, x509.InvalidVersion):
+            found.append(_description(block, x509.load_pem_x509_certificate(block)))
     return found
 
 
@@ -127,10 +128,6 @@ def key_in(data: bytes, path: str) -> bytes:
         return _encode(label, _decode(body))
     except ValueError as error:
         raise ConfigError(f"the key in {path} is damaged: copy the file again") from error
-
-
-def joined(certificates: Iterable[Certificate]) -> bytes:
-    return b"".join(certificate.pem for certificate in certificates)
 
 
 def chain_of(shown: list[Certificate], trusted: list[Certificate]) -> list[Certificate]:
@@ -211,7 +208,7 @@ def _without_trust(der: bytes) -> bytes:
     return der[: start + int.from_bytes(der[2:start])]
 
 
-def _described(block: bytes, certificate: "x509.Certificate") -> Certificate:
+def _description(block: bytes, certificate: "x509.Certificate") -> Certificate:
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     lifetime = Lifetime(start.timestamp(), end.timestamp())
     return Certificate(block, certificate, lifetime, _key_kind(certificate))
