@@ -58,8 +58,7 @@ class ClusterCalls:
     ``timeout_s``, except in :meth:`read_replica`.
 
     Attributes:
-        metadata: the newest metadata that a node has described. It omits what later feature levels
-            have added (:mod:`quorumlog.server.metadata.description`).
+        metadata: the newest metadata that a node has described.
         time_ms: the time of the last description, by the clock of the node that gave it.
         is_encrypted: whether a node that has responded encrypts its logs.
     """
