@@ -254,7 +254,9 @@ def _events(store: Any) -> None:
     assert len(list(store.read("a", since=PAST, before=FUTURE))) == 3
     assert len(list(store.read("a", limit=2))) == 2
     assert len(list(store.read_all(since=0, before=FUTURE))) == 3
-    counts = store.aggregates(int, lambda count, _: count + 1, version=2)
+    counts = store.aggregates(
+        int, lambda count, _: count + 1, version=2, max_attempts=3, snapshot_every=100
+    )
     assert [counts.load("a", as_of=each).state for each in (None, 1, FUTURE)] == [3, 2, 3]
     assert counts.execute("a", lambda _: None, expected=2).state == 3
     if hasattr(store.target, "queue"):
@@ -502,17 +504,18 @@ def _functions(sweep: Sweep, directory: Path) -> None:
 _TOURS = (_clients, _embedded, _state_machines, _nodes, _recorders, _functions)
 _MODULES = ("", ".coordination", ".discovery", ".eventstore", ".outbox", ".projections", ".testing")
 
-_RESULTS = """AsyncElection AsyncHeldLock AsyncLeadership AsyncLease AsyncLock AsyncLog
-AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing LogFollower Member
-Progress Job Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
-CopiedLog Finding GroupInfo GroupMember GroupPartition Identity LeftOut MaintenanceReport NodeBackup
-NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
-OpenTransactionInfo
-ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-Consumer SubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
-ConnectedClient QuotaInfo RatesInfo LoadedQuery StuckRecord"""
+_RESULTS = """Aggregate AsyncConsumer AsyncElection AsyncHeldLock AsyncJob AsyncLeadership
+AsyncLease AsyncLock AsyncLog AsyncPermissions AsyncSubmittedRun AsyncTransaction BalanceInfo
+Change ClientsInfo ClosedReplicaInfo ClusterInfo ClusterSettings Command CompactionReport
+ConnectedClient ConsumedBatch Consumer CopiedLog Entry Finding Gossip GroupInfo GroupMember
+GroupPartition Identity Job LeftOut Listing LoadedQuery LogFollower MaintenanceReport Member
+MoveInfo NodeBackup NodeInfo OffsetRange OpenTransactionInfo PartitionInfo Permissions Progress
+QuotaInfo RatesInfo RecordMetadata RecoveryReport ReplacementInfo ReplicaInfo RestoreInfo
+RestoredNode RunMetadata SendSummary StopInfo StuckRecord SubmittedRun Token TopicInfo Totals
+Transaction"""
 """Programs get instances of these classes, and do not create them."""
-_INTERNAL = "EncodedRecords.add Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
+_INTERNAL = """EncodedRecords.add KeyRing.random_bytes MachineGroup.propose MachineGroup.read
+Resolver.addresses"""
 """Methods that quorumlog calls, and those of protocols."""
 
 
