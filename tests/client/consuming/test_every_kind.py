@@ -260,6 +260,35 @@ def test_a_polling_loop_ends_at_the_end_and_continues_after_a_seek(case):
     assert places(consumer.getmany(LONG_S)) == [(0, 2)]
 
 
+def test_a_consumer_is_not_stopped_while_work_has_unfinished_records(case):
+    consumer, stopped = case.open(), []
+
+    def note(records):
+        stopped.append(consumer.is_stopped)
+
+    async def note_in_task(records):
+        note(records)
+
+    consumer.work(note_in_task if isinstance(consumer, InLoop) else note, batch_size=100)
+    assert stopped
+    assert not any(stopped)
+    assert consumer.is_stopped
+
+
+def test_a_consumer_is_not_stopped_while_a_stream_has_rows_left(case):
+    consumer = case.open(auto_commit_s=None)
+    assert [consumer.is_stopped for _ in consumer.to_arrow()] == [False]
+    assert consumer.is_stopped
+
+
+def test_a_polling_loop_ends_after_an_abandoned_stream(case):
+    consumer = case.open(auto_commit_s=None)
+    batches = iter(consumer.to_arrow())
+    next(batches)
+    assert consumer.getmany(LONG_S) == []
+    assert consumer.is_stopped
+
+
 def test_a_loop_that_only_retries_next_batch_cannot_miss_a_stop(case):
     consumer = case.open(follow=True)
     consumer.stop()

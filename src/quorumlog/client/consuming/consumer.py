@@ -212,8 +212,9 @@ class AsyncConsumer(Generic[V]):
     @property
     def is_stopped(self) -> bool:
         """Whether :meth:`stop` was called, or a consumer with an end has reached it. A loop around
-        ``getmany`` or ``next_batch`` checks it."""
-        return self._cursor.is_stopped or self._mode.is_at_end
+        ``getmany`` or ``next_batch`` checks it. During ``work`` and an Arrow stream, it is true
+        only after a stop."""
+        return self._cursor.is_stopped or self._mode.has_returned_all
 
     # -- partitions and positions --------------------------------------------------------------
 

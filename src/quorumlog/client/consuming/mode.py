@@ -188,6 +188,8 @@ class ConsumerMode(ABC, Generic[V]):
         self.last_reader: object = None
         self._may_loop = options.may_loop
         self._has_reported_stop = False
+        self._abandoned_stream: object = None
+        """The Arrow stream that was unfinished when a loop last asked for records."""
 
     @abstractmethod
     async def open(self) -> None: ...
@@ -268,6 +270,14 @@ class ConsumerMode(ABC, Generic[V]):
     def is_at_end(self) -> bool:
         """Whether the last :meth:`fill` has found the end, and no position has moved since."""
 
+    @property
+    def has_returned_all(self) -> bool:
+        """Whether the program has got the last record. ``work`` and an Arrow stream read ahead, so
+        they find the end earlier, and a program that stopped then would skip records."""
+        wakeup = self.wakeup
+        is_streaming = wakeup.streams.unfinished not in (None, self._abandoned_stream)
+        return self.is_at_end and wakeup.work is None and not is_streaming
+
     @abstractmethod
     def work_source(self, dead_letter_topic: str | None, grace_s: float) -> "Source": ...
 
@@ -276,6 +286,7 @@ class ConsumerMode(ABC, Generic[V]):
         its first read comes here."""
         self._check_may_loop()
         self.last_reader = reader
+        self._abandoned_stream = self.wakeup.streams.unfinished
         if (feed := current_feed.get()) is not None:
             feed.note_input()
 
