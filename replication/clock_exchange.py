@@ -147,8 +147,7 @@ class ClockExchange:
         if message is None:
             return
         own = ClockReading.of(self._own)
-        if message.monotonic_ms is not None:
-            self.readings[sender] = ClockReading(message.monotonic_ms, message.wall_ms, own.known_s)
+        self.readings[sender] = ClockReading(message.monotonic_ms, message.wall_ms, own.known_s)
         if not message.is_answer:
             answer = ClockMessage(True, message.token, own.wall_ms, own.monotonic_ms)
             self._send(sender, CLOCK_GROUP, answer.encode())

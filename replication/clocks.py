@@ -12,7 +12,7 @@ offset  size  field         meaning
 1       1     kind          0: a question; 1: the answer to one
 2       8     token         of the question: the asking node's monotonic clock, in microseconds
 10      8     wall_ms       the wall clock of the sender, milliseconds since 1970
-18      8     monotonic_ms  its monotonic clock at the same moment; missing before release 0.3
+18      8     monotonic_ms  its monotonic clock at the same moment
 ======  ====  ============  ===================================================================
 """
 
@@ -27,8 +27,7 @@ CLOCK_GROUP: Final = RaftGroupId((1 << 64) - 2)
 """No group has this number."""
 
 _VERSION: Final = 1
-_MESSAGE: Final = struct.Struct("<BBQQ")
-_MONOTONIC: Final = struct.Struct("<q")
+_MESSAGE: Final = struct.Struct("<BBQQq")
 
 
 class ClockMessage(NamedTuple):
@@ -37,17 +36,17 @@ class ClockMessage(NamedTuple):
     is_answer: bool
     token: int
     wall_ms: int
-    monotonic_ms: int | None = None
+    monotonic_ms: int
 
     def encode(self) -> bytes:
-        head = _MESSAGE.pack(_VERSION, self.is_answer, self.token, max(0, self.wall_ms))
-        return head if self.monotonic_ms is None else head + _MONOTONIC.pack(self.monotonic_ms)
+        wall_ms = max(0, self.wall_ms)
+        return _MESSAGE.pack(_VERSION, self.is_answer, self.token, wall_ms, self.monotonic_ms)
 
     @staticmethod
     def decode(payload: Buffer) -> "ClockMessage | None":
         """Decode a message; None: its version is newer than this release.
 
-        Raises ProtocolError for anything that no release sends.
+        Raises ProtocolError for anything that no peer sends.
         """
         if len(payload) and payload[0] > _VERSION:
             return None
@@ -55,12 +54,9 @@ class ClockMessage(NamedTuple):
             raise ProtocolError(
                 f"a clock message must have {_MESSAGE.size} bytes, not {len(payload)}"
             )
-        version, kind, token, wall_ms = _MESSAGE.unpack_from(payload)
+        version, kind, token, wall_ms, monotonic_ms = _MESSAGE.unpack_from(payload)
         if version != _VERSION or kind > 1:
             raise ProtocolError(f"a clock message begins with version {version} and kind {kind}")
-        monotonic_ms = None
-        if len(payload) >= _MESSAGE.size + _MONOTONIC.size:
-            (monotonic_ms,) = _MONOTONIC.unpack_from(payload, _MESSAGE.size)
         return ClockMessage(bool(kind), token, wall_ms, monotonic_ms)
 
 

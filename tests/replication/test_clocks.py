@@ -111,9 +111,9 @@ def test_a_message_with_fields_of_later_releases_is_decoded(
     assert ClockMessage.decode(message.encode() + more) == message
 
 
-def test_a_message_of_release_0_2_has_no_monotonic_time() -> None:
-    payload = bytes.fromhex("01 01 0700000000000000 0900000000000000")
-    assert ClockMessage.decode(payload) == ClockMessage(True, 7, 9, None)
+def test_a_message_of_release_0_8_is_decoded() -> None:
+    payload = bytes.fromhex("01 01 0700000000000000 0900000000000000 feffffffffffffff")
+    assert ClockMessage.decode(payload) == ClockMessage(True, 7, 9, -2)
 
 
 @given(st.binary(max_size=40))
@@ -192,7 +192,7 @@ async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
         asked.append(peer)
         question = ClockMessage.decode(memoryview(payload))
         assert question is not None
-        answer = ClockMessage(True, question.token, question.wall_ms).encode()
+        answer = question._replace(is_answer=True).encode()
         asyncio.get_running_loop().call_later(0.01, exchange.receive, peer, memoryview(answer))
 
     exchange = ClockExchange(
@@ -224,7 +224,8 @@ async def test_the_workers_of_a_machine_count_as_one_clock(wrong, right, trust) 
 
     def send(peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         question = ClockMessage.decode(memoryview(payload))
-        answer = ClockMessage(True, question.token, question.wall_ms + 60_000 * (peer in right))
+        wall_ms = question.wall_ms + 60_000 * (peer in right)
+        answer = question._replace(is_answer=True, wall_ms=wall_ms)
         asyncio.get_running_loop().call_soon(exchange.receive, peer, memoryview(answer.encode()))
 
     exchange = ClockExchange(
