@@ -196,3 +196,17 @@ async def test_workers_keep_the_order_of_the_events_without_a_stream(kind):
         async with getattr(store, kind)("earliest" if kind == "subscribe" else "g") as source:
             await source.work(handle, concurrency=4, retry_delay_s=0.01, stop=stop, **options)
     assert seen == [0, 1, 2, 3]
+
+
+def test_a_job_that_is_older_than_the_key_index_says_why_it_has_no_version(client):
+    client.event_store("original", types=types).append("a", Paid(1))
+    client.create_topic("s")
+    with client.consumer("original", follow=False) as consumer:
+        (record,) = consumer
+    client.append_at("s", 0, 0, [quorumlog.RecordData(record.value, record.key, record.headers)])
+    client.alter_topic("s", config={"key_index": True})
+    with client.event_store("s", types=types).queue("q") as queue:
+        event = queue.get(10).value
+        assert (event.position, event.data) == (0, Paid(1))
+        with pytest.raises(quorumlog.InvalidArgument, match="stored without its version"):
+            _ = event.version

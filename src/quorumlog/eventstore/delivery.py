@@ -10,7 +10,7 @@ if the node has sent none.
 
 from typing import Any
 
-from quorumlog.errors import NodeTooOld
+from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.subjects import Subjects
@@ -60,8 +60,8 @@ class DeliveredEvent(Event[Any]):
     @property
     def version(self) -> int:
         if self._record.version < 0:
-            raise NodeTooOld(
-                f"the event at position {self.position} was delivered without its version, which "
-                "needs release 0.3 on all nodes: upgrade them, or use `position`"
+            raise InvalidArgument(
+                f"the event at position {self.position} was stored without its version, so a queue "
+                "or a group cannot tell it: use `position`, or read the event from the store"
             )
         return self._record.version
