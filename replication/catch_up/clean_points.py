@@ -16,7 +16,7 @@ The messages belong to no term. Each has its type (one byte) and two numbers (u6
 type  message         numbers
 ====  ==============  =========================================================================
 70    CLEAN_QUESTION  a nonce, and 0 or an offset for which an operator waits. The receiver then
-                      hurries, and its answer counts the journal too. Ignored before release 0.8
+                      hurries, and its answer counts the journal too
 71    CLEAN_ANSWER    the nonce of the question, the clean point of the sender
 72    EMPTY_REQUEST   an index through which the group is committed without the receiver, 0
 73    EMPTY_ANSWER    the index of the request, 0. The sender's log is empty

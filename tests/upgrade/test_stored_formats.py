@@ -53,7 +53,7 @@ IGNORED_BY_RELEASE_0_7 = {
     *("key failed/", "key lost/", "key picked/", "key ahead/"),  # test_queue_changes.py
     *("key checks-ranges", "key letter-round/", "key letter-marks/"),  # test_dead_letters.py
     *("key skip/", "key stuck/"),
-    # test_new_protocol_with_0_7.py
+    # test_new_protocol_of_releases.py
     *("key kafka/seated", "key kafka/epoch", "key kafka/setting/", "key kafka/since"),
 }
 

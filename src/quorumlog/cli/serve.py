@@ -143,8 +143,7 @@ from quorumlog._base.runtime.system import SystemDisk, require_posix
 @click.option(
     "--initial-feature-level",
     metavar="LEVEL",
-    help="Form a new cluster at this feature level. 0.3: nodes of release 0.3 can join it. "
-    "[default: this release's level]",
+    help="Form a new cluster at this feature level. [default: this release's level]",
 )
 @click.option(
     "--keys",

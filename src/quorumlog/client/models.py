@@ -158,7 +158,7 @@ class ReplicaInfo:
     - behind: it responds, and lacks about ``lag_records`` records, ``lag_bytes`` bytes;
     - silent: it does not respond;
     - closed: its node runs, but has fenced the replica or could not open it, see ``reason``;
-    - unknown: the partition has no leader, or its leader runs release 0.1.
+    - unknown: the partition has no leader, or its leader has not answered.
 
     In another state than closed, ``reason`` is empty unless the replica is recovering lost data, is
     loading, or its disk is full. The last is only known if the call has asked for ``usage``.
@@ -235,10 +235,9 @@ class TopicInfo:
     """A topic, as ``create_topic``, ``describe_topic`` and ``list_topics`` of a client return it.
     All settings are in ``config``. Those of release 0.1 are attributes as well.
 
-    ``id`` distinguishes the topic from deleted topics of the same name. It is empty if a node of
-    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions, and
-    ``object_bytes`` that in object storage. They and ``rates`` are None unless the call has asked
-    for ``usage``, and the nodes have reported it.
+    ``id`` distinguishes the topic from deleted topics of the same name. ``size_bytes`` is that of
+    one replica of all partitions, and ``object_bytes`` that in object storage. They and ``rates``
+    are None unless the call has asked for ``usage``, and the nodes have reported it.
     ``kept_until_ms`` is the time until which a deleted topic can be brought back.
     ``warnings`` say what is risky about the topic, such as two replicas, and what to do.
     """

@@ -53,11 +53,10 @@ class Introduction:
     cluster_id: str
     address: str
     unreachable: Mapping[NodeId, Unreachable] | None = None
-    """The nodes that this node cannot reach. None if it does not check, as in release 0.1."""
+    """The nodes that this node cannot reach. None if it does not check."""
     more_tags: Mapping[str, str] = field(default_factory=dict)
     """The tags of the node that do not fit into gossip."""
     gossip_address: str = ""
-    """Empty before release 0.5."""
 
 
 class RemoteMethod(NamedTuple):

@@ -212,8 +212,7 @@ class AdminClient:
         return await self._alter_topic(request)
 
     async def _alter_topic_from(self, name: str, expected: Config, config: Config) -> TopicInfo:
-        """Change the settings if they are the ``expected`` ones, and raise Conflict otherwise.
-        Needs feature level 0.4."""
+        """Change the settings if they are the ``expected`` ones, and raise Conflict otherwise."""
         request = pb.AlterTopicRequest(
             name=name, config=_config_message(config), expected=_config_message(expected)
         )

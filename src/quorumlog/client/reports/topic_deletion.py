@@ -13,9 +13,8 @@ class TopicDeletion:
     """The outcome of a deletion, as a sentence or as JSON.
 
     Attributes:
-        response: empty if it was lost, or if the node has a release before 0.4. Otherwise its
-            ``kept_until_ms`` is the end of the time for ``undelete``, or 0 if the topic is not
-            kept.
+        response: empty if it was lost. Otherwise its ``kept_until_ms`` is the end of the time for
+            ``undelete``, or 0 if the topic is not kept.
     """
 
     name: str

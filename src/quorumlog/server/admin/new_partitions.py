@@ -50,7 +50,7 @@ def check_assignments(
     """Check that new partitions with this number of ``replicas`` would work on these nodes.
 
     Raises:
-        InvalidArgument: an assignment is invalid, or the feature level is too low.
+        InvalidArgument: an assignment is invalid.
         UnsafeChange: a partition would begin without a majority.
     """
     metadata, alive = broker.metadata, set(broker.alive_nodes())

@@ -51,7 +51,7 @@ async def begin(broker: AdminBroker, topic: str, partition: int, topic_id: Topic
     """Let the replicas remove what was deleted before this call.
 
     Raises:
-        InvalidArgument, UnsafeChange: the settings of the topic or the feature level forbid it.
+        InvalidArgument, UnsafeChange: the settings of the topic forbid it.
         NotLeader, Unavailable, OutcomeUnknown, DiskFull
     """
     led = broker.led(topic, partition, topic_id)

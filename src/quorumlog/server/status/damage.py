@@ -50,8 +50,7 @@ def advice_on(metadata: MetadataState, group: RaftGroupId, damage: ByNode) -> It
             yield Advice(
                 f"{name}{where} cannot read {what}, and the replicas that may have a copy do not "
                 f"answer: {silent}",
-                f"Start {silent}, or upgrade a node before release 0.8, and the repair continues. "
-                f"Only if that is impossible: {way_out}",
+                f"Start {silent}, and the repair continues. Only if that is impossible: {way_out}",
             )
         else:
             yield Advice(f"{name}{where} has no intact copy of {what}", way_out)
