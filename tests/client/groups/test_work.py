@@ -96,6 +96,23 @@ async def test_attempts_that_a_stop_or_a_cancellation_cuts_off_do_not_count(clus
         assert await drain(queue) == [(1, 1)]
 
 
+@pytest.mark.parametrize("suspends", [False, True])
+@on_nodes(1)
+async def test_a_task_serves_many_jobs_and_they_begin_in_order(cluster, client, suspends):
+    async def handle(job):
+        begun.append(job.offset)
+        tasks.add(asyncio.current_task())
+        if suspends:
+            await asyncio.sleep(0)
+
+    begun, tasks = [], set()
+    await fill(client, "in", 1, 500)
+    async with working(client.queue("in", "g"), handle, concurrency=4):
+        await until(lambda: len(begun) == 500)
+    assert begun == list(range(500))
+    assert len(tasks) < 100
+
+
 @on_nodes(1)
 async def test_jobs_that_have_a_slot_do_not_begin_after_a_stop(cluster, client):
     async def handle(job):

@@ -197,11 +197,13 @@ class Runner(Generic[C]):
         self._background: dict[asyncio.Task[None], None] = {}
         self._readers: dict[asyncio.Task[None], None] = {}
         """The background tasks that a stop cancels at once."""
-        self._calls_of_tasks: dict[asyncio.Task[None], C] = {}
-        self._unstarted_count = 0
-        """The calls whose tasks have not taken their first step."""
+        self._calls_of_tasks: dict[asyncio.Task[None], C | None] = {}
+        """None: the task has not taken its first step."""
+        self._unstarted: deque[C] = deque()
+        """The calls that wait for a task, the oldest first. There is one for each such None."""
         self._idle_task: asyncio.Task[None] | None = None
         """Takes the next call. It is set only during a :meth:`dispatch` of that task."""
+        self._tasks_until_s = inf
 
         self._unaccounted: deque[C] = deque()
         """The calls whose threads have found the lock taken. They are appended without it."""
@@ -280,6 +282,7 @@ class Runner(Generic[C]):
             self.end()
             self._scheduler.cut_off()
             self._is_closed = True
+            self._unstarted.clear()
             for call in [each for each, task in self.calls.items() if task is None]:
                 self._remove(call)
         if self._timer is not None:
@@ -335,12 +338,13 @@ class Runner(Generic[C]):
                 call.begin(now_s)
                 serve = partial(self._serve_in_thread, call, self._invoke.handler)
                 self._invoke.threads.submit(serve)
-            elif self._idle_task is not None:
-                self._assign(call, self._idle_task)
-                self._idle_task = None
+                continue
+            self._unstarted.append(call)
+            if self._idle_task is None:
+                self._start_for_calls(self._serve_in_task(self._invoke))
             else:
-                self._unstarted_count += 1
-                self._start_for(call, self._serve_in_task(call, self._invoke))
+                self._assign(self._unstarted.popleft(), self._idle_task)
+                self._idle_task = None
         return inf
 
     def _remove(self, call: C) -> None:
@@ -350,15 +354,14 @@ class Runner(Generic[C]):
 
     # -- calls in tasks ------------------------------------------------------------------------
 
-    async def _serve_in_task(self, first: C, invoke: Invoke) -> None:
+    async def _serve_in_task(self, invoke: Invoke) -> None:
         """A new task for each call would cost more than the rest of it. So a task that has settled
-        its call takes the next one, unless that would overtake another call, or would inherit a
-        cancellation or a context variable from the handler."""
-        self._unstarted_count -= 1
+        its call takes the oldest one that waits, unless that would inherit a cancellation or a
+        context variable from the handler."""
         task = cast("asyncio.Task[None]", asyncio.current_task())
-        until_s = self.now_s() + MAX_RUN_S
-        call: C | None = first
-        while call is not None:
+        self._assign(self._unstarted.popleft(), task)
+        self._has_time_in_tasks()  # the first call counts too
+        while (call := self._calls_of_tasks.get(task)) is not None:
             call.make_current()
             variables = copy_context()
             await self._run(call, invoke)
@@ -366,10 +369,20 @@ class Runner(Generic[C]):
             if not call.has_slot:
                 return
             is_clean = not task.cancelling() and _is_current(variables)
-            if is_clean and not self._unstarted_count and self.now_s() < until_s:
+            if is_clean and self._has_time_in_tasks():
                 self._idle_task = task
-            self._complete(task)
-            call = self._calls_of_tasks.get(task)
+            self._complete(call, task)
+
+    def _has_time_in_tasks(self) -> bool:
+        """All tasks share ``MAX_RUN_S`` in an iteration of the event loop."""
+        now_s = self.now_s()
+        if self._tasks_until_s == inf:
+            self._tasks_until_s = now_s + MAX_RUN_S
+            self._loop.call_soon(self._note_iteration)
+        return now_s < self._tasks_until_s
+
+    def _note_iteration(self) -> None:
+        self._tasks_until_s = inf
 
     async def _run(self, call: C, invoke: Invoke) -> None:
         call.begin(self.now_s())
@@ -382,12 +395,13 @@ class Runner(Generic[C]):
         with self.lock:
             self._scheduler.note_end(call)
 
-    def _complete(self, task: "asyncio.Task[None]") -> None:
+    def _complete(self, call: C, task: "asyncio.Task[None]") -> None:
         """The call of ``task`` is settled, and still has its slot."""
         with self.lock:
-            call = self._calls_of_tasks.pop(task)
+            del self._calls_of_tasks[task]
             self._remove(call)
-            self.free_slot(call)
+            self._free_slot(call)
+            self.dispatch()
         self._idle_task = None
         self.notify()
 
@@ -449,7 +463,7 @@ class Runner(Generic[C]):
             return
         unsettled, self._unsettled, self._is_behind = self._unsettled, [], False
         for call in unsettled:
-            self._start_for(call, self._settle_in_task(call))
+            self._assign(call, self._start_for_calls(self._settle_in_task(call)))
             if call.has_slot:  # this runs after the first step of that task
                 self._loop.call_soon(self._note_failure_seen, context=self._context.copy())
         self._scheduler.update()
@@ -458,7 +472,7 @@ class Runner(Generic[C]):
         call.make_current()
         await self._scheduler.settle(call)
         if call.has_slot:
-            self._complete(cast("asyncio.Task[None]", asyncio.current_task()))
+            self._complete(call, cast("asyncio.Task[None]", asyncio.current_task()))
 
     def _note_failure_seen(self) -> None:
         with self.lock:
@@ -489,10 +503,11 @@ class Runner(Generic[C]):
         self._readers[task] = None
         return task
 
-    def _start_for(self, call: C, work: Coroutine[Any, Any, None]) -> None:
+    def _start_for_calls(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = start_task(work, context=self._context.copy())
-        self._assign(call, task)
+        self._calls_of_tasks[task] = None
         task.add_done_callback(self._on_call_done)
+        return task
 
     def _assign(self, call: C, task: "asyncio.Task[None]") -> None:
         self.calls[call] = task
@@ -506,7 +521,10 @@ class Runner(Generic[C]):
     def _on_call_done(self, task: "asyncio.Task[None]") -> None:
         if task in self._calls_of_tasks:
             with self.lock:
-                self._remove(self._calls_of_tasks.pop(task))
+                if (call := self._calls_of_tasks.pop(task)) is not None:
+                    self._remove(call)
+                elif not self._is_closed:  # it was cancelled before its first step
+                    self._remove(self._unstarted.popleft())
         elif task.cancelled():
             return  # by a handler whose call is complete
         self._note_result(task)
