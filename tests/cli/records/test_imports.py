@@ -367,6 +367,14 @@ def test_an_import_continues_after_its_file_was_saved_in_another_encoding(topic,
     assert topic.numbers() == list(range(20))
 
 
+def test_an_encoding_alone_does_not_make_the_first_line_a_header(topic):
+    Path("notes.txt").write_text("first\nsecond\n", encoding="utf-16")
+    refused = topic.load("notes.txt", "--encoding", "utf-16")
+    assert refused.code != 0
+    assert "--input lines" in refused.err
+    assert topic.numbers() == []
+
+
 def stop_as_release_0_3(topic, name, text):
     """That release stored no details."""
     write(name, text)
@@ -520,8 +528,8 @@ def test_csv_from_a_pipe_may_be_cut_off_too_but_plain_lines_need_no_newline(topi
     ("data", "options"),
     [
         (b'n,m\n1,a\n2,"b,""c"""', ["--input", "csv"]),
-        ('n,m\n1,a\n2,"b"'.encode("utf-16"), ["--encoding", "utf-16"]),
-        ('\ufeffn,m\n1,a\n2,"b"'.encode("utf-16-be"), ["--encoding", "utf-16"]),
+        ('n,m\n1,a\n2,"b"'.encode("utf-16"), ["--input", "csv", "--encoding", "utf-16"]),
+        ('\ufeffn,m\n1,a\n2,"b"'.encode("utf-16-be"), ["--input", "csv", "--encoding", "utf-16"]),
         (gzip.compress(b"n\n1\n2", mtime=0), ["--input", "csv"]),
         (b'{"n":1}\n{"n":2}', []),
         (b'k={"n":1}\nk={"n":2}', ["--key-sep", "="]),

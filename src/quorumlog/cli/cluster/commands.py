@@ -145,7 +145,7 @@ def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool)
     if info.available_feature_level != info.feature_level:
         print(
             f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
-            "raise-level` turns on its features, and rules out a downgrade"
+            "raise-level` turns on its features, and rules out a downgrade to an earlier release"
         )
     if info.permissions:
         print("permissions are on")

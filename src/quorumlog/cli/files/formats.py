@@ -64,8 +64,15 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
     has_options = options != ReadOptions()
     if evident and (has_options or source.compression):
         return evident
+    if has_options and text[:1] in "{[":
+        return "jsonl"
+    if has_options and options == ReadOptions(encoding=options.encoding):
+        raise InvalidArgument(
+            "--encoding does not tell whether the first line is a record or a header: "
+            "also pass --input lines or --input csv"
+        )
     if has_options:
-        return "jsonl" if text[:1] in "{[" else "csv"
+        return "csv"
     if evident and hint:
         hint(f"each line is appended as it is: to import the file, pass --input {evident}")
     return "lines"
