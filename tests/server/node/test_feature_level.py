@@ -28,7 +28,7 @@ from quorumlog.server.node.storage import DataDirectory
 from support.scrapes import node_in
 from support.waiting import until
 
-NEXT = (0, 7)
+NEXT = (0, 9)
 
 
 @pytest.fixture
@@ -85,19 +85,19 @@ async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that
 async def test_a_cluster_keeps_its_level_until_it_is_raised(tmp_path, next_level):
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         status = await client.cluster_status()
-        assert (status.feature_level, status.available_feature_level) == ("0.6", "0.7")
+        assert (status.feature_level, status.available_feature_level) == ("0.6", "0.9")
         assert mark_of(node) == OLDEST
-        assert [await client.raise_feature_level() for _ in range(2)] == ["0.7", "0.7"]
+        assert [await client.raise_feature_level() for _ in range(2)] == ["0.9", "0.9"]
         assert mark_of(node) == NEXT
     async with node_in(tmp_path) as node:
         assert node._broker.metadata.level == NEXT
 
 
 async def test_a_raise_needs_the_release_on_every_node(tmp_path, next_level, monkeypatch):
-    monkeypatch.setattr(quorumlog, "__version__", "0.6.0")
+    monkeypatch.setattr(quorumlog, "__version__", "0.8.0")
     async with node_in(tmp_path, name="a") as node, AsyncClient(node.address) as client:
         assert (await client.cluster_status()).available_feature_level == "0.6"
-        with pytest.raises(UnsafeChange, match=r"level 0\.7 needs .* a runs 0\.6\.0"):
+        with pytest.raises(UnsafeChange, match=r"level 0\.9 needs .* a runs 0\.8\.0"):
             await client.raise_feature_level()
         assert mark_of(node) == OLDEST
 
@@ -108,7 +108,7 @@ async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_pa
         a, b, c = await start(stack, tmp_path, "abc")
         client = await stack.enter_async_context(AsyncClient(a.address, b.address))
         await c.close()
-        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.7, but c does not"):
+        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.9, but c does not"):
             await client.raise_feature_level()
         assert [mark_of(node) for node in (a, b, c)] == [OLDEST] * 3
         assert a._broker.metadata.level == OLDEST
@@ -132,7 +132,7 @@ async def test_a_raise_names_a_node_that_is_silent(tmp_path, next_level, monkeyp
 
 async def is_raised(client):
     try:
-        return await client.raise_feature_level() == "0.7"
+        return await client.raise_feature_level() == "0.9"
     except UnsafeChange:  # the leader has not connected to the restarted node yet
         return False
 
@@ -142,7 +142,7 @@ async def test_a_raise_that_was_interrupted_can_be_repeated(tmp_path, next_level
         await node._bootstrap.require_level(NEXT)
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         assert (await client.cluster_status()).feature_level == "0.6"
-        assert await client.raise_feature_level() == "0.7"
+        assert await client.raise_feature_level() == "0.9"
 
 
 async def test_a_node_that_has_missed_the_raise_marks_its_directory(tmp_path, next_level):
