@@ -202,7 +202,7 @@ async def test_a_running_consumer_notices_a_loss_in_an_added_partition() -> None
             await is_trimmed.wait()
             return await find_offsets(starts)
 
-        topic._first_offsets = find_late  # type: ignore[method-assign]
+        topic._first_offsets = find_late
         cluster.add_partitions("t", 2)
         await other.append_at("t", 1, 0, [b""] * 3)
         await other.delete_before("t", 1, 2)
